@@ -12,12 +12,12 @@ pub use help::example;
 pub use usage_error::UsageError;
 
 use crate::lifecycle::monitor::queries::Probe;
-use crate::lifecycle::run::probes::ProbePort;
-use crate::settings::args::{DiscoveryArgs, ShutdownArgs, StartArgs, duration};
-use clap::builder::{BoolishValueParser, Resettable};
+use crate::settings::args::{DiscoveryArgs, ShutdownArgs, StartArgs};
+use clap::builder::Resettable;
 use clap::parser::ValueSource;
 use clap::{ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
+use convene_pod::values::{self, ProbePort};
 use convene_report::log::LogFormat;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -167,7 +167,7 @@ pub struct RunArgs {
         env = "CONVENE_DISK_TIMEOUT",
         value_name = "DURATION",
         default_value = "20s",
-        value_parser = duration,
+        value_parser = values::duration,
         help_heading = "Supervision"
     )]
     pub disk_timeout: Duration,
@@ -182,7 +182,7 @@ pub struct RunArgs {
         value_name = "BOOL",
         default_value = "true",
         action = ArgAction::Set,
-        value_parser = convene_kubernetes::auto_repair::parse,
+        value_parser = values::boolean,
         help_heading = "Supervision"
     )]
     pub auto_repair: bool,
@@ -227,7 +227,8 @@ pub struct InitArgs {
 pub struct DataDirArg {
     /// The agent's data directory
     ///
-    /// By default, convene detects it from the running agent, or else uses /consul/data.
+    /// By default, convene detects it from the running or waiting server, or else uses
+    /// /consul/data.
     #[arg(long, env = "CONVENE_DATA_DIR", value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
 }
@@ -365,22 +366,25 @@ fn display_name(arguments: &[OsString]) -> &'static str {
 }
 
 /// Builds the clap command. Empty environment variables are treated as unset, and values such as
-/// `never` are case-insensitive.
+/// `never` are case-insensitive. For a flag without a value, a false variable is unset too, or it
+/// would conflict with other flags.
 pub fn command() -> clap::Command {
     let configure_arg = |argument: clap::Arg| {
-        let is_env_empty = argument
+        let is_switch = matches!(argument.get_action(), ArgAction::SetTrue);
+        let is_env_unset = argument
             .get_env()
-            .and_then(std::env::var_os)
-            .is_some_and(|value| value.is_empty());
+            .and_then(|name| std::env::var(name).ok())
+            .is_some_and(|value| {
+                value.is_empty() || is_switch && values::boolean(&value) == Ok(false)
+            });
         let mut argument = argument.hide_env_values(true);
-        if matches!(argument.get_action(), ArgAction::SetTrue) {
-            // Also accept 1, yes and on in the environment variable.
-            argument = argument.value_parser(BoolishValueParser::new());
+        if is_switch {
+            argument = argument.value_parser(values::boolean);
         }
         if argument.get_action().takes_values() {
             argument = argument.ignore_case(true);
         }
-        if is_env_empty {
+        if is_env_unset {
             argument.env(Resettable::Reset)
         } else {
             argument

@@ -47,7 +47,7 @@ pub struct SecretsArgs {
         env = "CONVENE_INTERVAL",
         value_name = "DURATION",
         default_value = "60s",
-        value_parser = crate::settings::args::duration
+        value_parser = convene_pod::values::duration
     )]
     pub interval: Duration,
 }

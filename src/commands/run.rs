@@ -8,7 +8,7 @@ use crate::lifecycle::kubernetes::KubeApi;
 use crate::lifecycle::monitor::queries::AgentObserver;
 use crate::lifecycle::monitor::read_limit;
 use crate::lifecycle::observe::disk::DiskWatcher;
-use crate::lifecycle::run::probes::{ProbePort, Probes};
+use crate::lifecycle::run::probes::Probes;
 use crate::lifecycle::run::process::{Launch, SignalReceiver, check_executable, exec};
 use crate::lifecycle::run::{
     Preparation, RunOptions, prepare_start, run as run_agent, run_unprepared, stand_in,
@@ -20,6 +20,7 @@ use crate::settings::{Config, Environment, Resolved, Role, StartedAgent, data_di
 use convene_consul::config::DEFAULT_DATA_DIR;
 use convene_consul::config::command::AgentCommand;
 use convene_kubernetes::events::{EventType, Events};
+use convene_pod::values::ProbePort;
 use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason};
 use convene_rules::start::read_limit::Obstacle;

@@ -12,9 +12,8 @@ pub use token::diagnose_token;
 use crate::lifecycle::context::DisklessContext;
 use crate::lifecycle::peers::hints;
 use crate::settings::Config;
-use convene_consul::config::SERVER_PORT;
+use convene_consul::config::ports;
 use convene_consul::config::source::Source;
-use convene_consul::http::{HTTP_PORT, HTTPS_PORT};
 use convene_consul::quorum::bootstrap_expect;
 use convene_consul::rpc::connect;
 use convene_kubernetes::Error;
@@ -28,12 +27,12 @@ use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 
 /// The ports that users mistake for the LAN gossip port, with their defaults.
 const OTHER_PORTS: [(&str, u16); 6] = [
-    ("ports.server", SERVER_PORT),
-    ("ports.serf_wan", 8302),
-    ("ports.http", HTTP_PORT),
-    ("ports.https", HTTPS_PORT),
-    ("ports.grpc", 8502),
-    ("ports.dns", 8600),
+    ports::SERVER,
+    ports::SERF_WAN,
+    ports::HTTP,
+    ports::HTTPS,
+    ports::GRPC,
+    ports::DNS,
 ];
 
 /// Diagnoses a server that has no leader. Unlike [`diagnose_discovery`], this also tests the peers'

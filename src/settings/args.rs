@@ -2,14 +2,13 @@
 
 use clap::Args;
 use convene_consul::config::source::Source;
+use convene_pod::values;
 use convene_rules::start::AdoptVolume;
 use convene_rules::stop::cause::Leave;
 use std::net::{AddrParseError, IpAddr, SocketAddr};
 use std::time::Duration;
 
 const DNS_PORT: u16 = 53;
-/// Longer durations could overflow when added to an `Instant`.
-const MAX_DURATION: Duration = Duration::from_millis(u64::MAX);
 
 #[derive(Debug, Default, Args)]
 pub struct DiscoveryArgs {
@@ -52,7 +51,7 @@ pub struct StartArgs {
         env = "CONVENE_EXPECT",
         value_name = "N",
         default_value = "auto",
-        value_parser = parse_expect,
+        value_parser = values::expect,
         help_heading = "Discovery"
     )]
     // The parser maps `auto` to `None`. clap treats a bare `Option<u32>` as an optional `u32`, and
@@ -101,28 +100,10 @@ pub struct ShutdownArgs {
         env = "CONVENE_GRACE_PERIOD",
         value_name = "DURATION",
         default_value = "30s",
-        value_parser = duration,
+        value_parser = values::duration,
         help_heading = "Shutdown"
     )]
     pub grace_period: Duration,
-}
-
-fn parse_expect(text: &str) -> Result<Option<u32>, String> {
-    match text.trim().parse() {
-        Ok(servers @ 1..=99) => Ok(Some(servers)),
-        Err(_) if text.trim().eq_ignore_ascii_case("auto") => Ok(None),
-        _ => Err("must be auto or a number from 1 to 99".to_owned()),
-    }
-}
-
-/// Parses a duration. A bare number means seconds, as in `terminationGracePeriodSeconds`.
-pub fn duration(text: &str) -> Result<Duration, &'static str> {
-    let seconds = text.trim().parse().map(Duration::from_secs);
-    seconds
-        .or_else(|_| humantime::parse_duration(text))
-        .ok()
-        .filter(|duration| *duration <= MAX_DURATION)
-        .ok_or("must be a duration, such as 30s or 2m")
 }
 
 fn parse_nameserver(text: &str) -> Result<SocketAddr, AddrParseError> {

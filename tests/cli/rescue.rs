@@ -1,6 +1,7 @@
 //! End-to-end tests of `convene rescue` and `convene doctor` against a mock Kubernetes API, mock
 //! agents and a scripted `kubectl`. The rules have unit tests of their own.
 
+mod own_stateful_set;
 mod resume;
 
 use serde_json::{Value, json};
@@ -29,7 +30,10 @@ case "$*" in
   *' exec '*) [ ! -e no-shell ] || { echo 'sh: executable file not found' >&2; exit 1; };;
 esac
 case "$last" in
-  *cmdline*) printf '\0360\036consul\0agent\0-data-dir=.\0360\036\0360\036'; exit;;
+  *cmdline*)
+    [ ! -e "$pod/enter" ] || exec "$pod/enter" sh -c "$last"
+    printf '\0360\036consul\0agent\0-data-dir=%s\0360\036\0360\036' "$(cat "$pod/data-dir" || echo .)"; exit;;
+  *' discover '*) exec sh -c "$last";;
   *'df -Pk'*) cd "$pod" && exec sh -c "df() { echo 10%; }; du() { cat ../size; }; command() { [ -e ../has-convene ]; }; $last";;
 esac
 printf %s "kubectl $*" | tr -d '\n' >>calls; echo >>calls
@@ -294,7 +298,7 @@ fn plan_uses_convene_recover_only_if_the_binary_is_present() {
     );
     cluster.touch("has-convene");
     let plan = cluster.rescue(&[], 1);
-    assert!(plan.contains("convene recover"), "{plan}");
+    assert!(plan.contains(" -- convene recover --yes "), "{plan}");
 }
 
 #[test]

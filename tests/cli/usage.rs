@@ -311,3 +311,13 @@ fn overflowing_duration_is_rejected() {
         assert_eq!(output.status.code(), Some(64), "{flag}");
     }
 }
+
+#[test]
+fn false_variable_conflicts_with_no_flag() {
+    for (value, expected) in [("false", 0), ("No", 0), ("yes", 64), ("maybe", 64)] {
+        let mut server = LocalServer::new("consul-server-0");
+        let port = format!("--probe-port={}:8510", server.ip);
+        server.set("CONVENE_EXEC", value);
+        assert_eq!(server.run_to_exit(&[&port], &["true"]), expected, "{value}");
+    }
+}

@@ -3,6 +3,7 @@
 
 mod after_init;
 mod copies;
+mod own_stateful_set;
 
 use reqwest::Method;
 use serde_json::json;

@@ -47,6 +47,8 @@ pub struct TestNamespace {
     pub stateful_set: String,
     /// The label selector for the server Pods.
     pub selector: String,
+    /// The port of the servers' API, unless it uses TLS.
+    pub http_port: u16,
     /// The interval between the writes of [`Self::under_write_load`].
     pub write_interval: Duration,
     /// The polling interval, which is also the resolution of all measured times.
@@ -75,6 +77,7 @@ impl TestNamespace {
             consul_image: "CONSUL_IMAGE",
             stateful_set: "consul-server".to_owned(),
             selector: SERVERS.to_owned(),
+            http_port: 8500,
             write_interval: WRITE_INTERVAL,
             poll_interval: Duration::from_millis(500),
             deadline: DEADLINE,

@@ -7,7 +7,10 @@ pub mod command;
 mod deprecated;
 pub mod entrypoint;
 mod hcl;
+pub mod ports;
 pub mod source;
+
+pub use ports::{SERF_PORT, SERVER_PORT};
 
 use crate::credentials::Tls;
 use crate::is_uuid;
@@ -17,8 +20,6 @@ use serde_json::{Map, Value, json};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-pub const SERVER_PORT: u16 = 8300;
-pub const SERF_PORT: u16 = 8301;
 /// The default data directory of Consul's image.
 pub const DEFAULT_DATA_DIR: &str = "/consul/data";
 

@@ -9,7 +9,8 @@ mod request;
 pub(crate) mod services;
 mod transport;
 
-pub use endpoint::{Endpoint, HTTP_PORT, HTTPS_PORT};
+pub use crate::config::ports::{HTTP_PORT, HTTPS_PORT};
+pub use endpoint::Endpoint;
 
 use crate::Error;
 use crate::credentials::{Secret, Tls, TokenSource};

@@ -28,7 +28,6 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::time::sleep;
 
-pub use files::convene_program;
 pub use kubernetes::view_of;
 
 /// The delays before each re-query of a lagging server. Under write load, most followers lag
@@ -116,10 +115,11 @@ impl Collector {
         if view.clusters().is_ok_and(|clusters| clusters.len() > 1) {
             self.count_user_data(&mut view).await;
         }
-        let running_server = view
-            .agents()
-            .find(|(server, _)| server.disk.get().is_some());
-        view.objects.data_dir = running_server.map(|(server, _)| server.settings.data_dir.clone());
+        view.objects.data_dir = view
+            .all_servers()
+            .filter(|server| server.disk.get().is_some() && server.settings.data_dir.is_some())
+            .min_by_key(|server| server.agent.get().is_none())
+            .and_then(|server| server.settings.data_dir.clone());
         kubernetes::read_storage(&self.inspector.kube, &mut view).await;
         view.now = Timestamp::now();
         Ok(view)
@@ -174,19 +174,22 @@ impl Collector {
 
     /// Collects convene's own diagnosis from each Pod with a running agent.
     async fn read_diagnoses(&self, view: &mut View) {
-        let container = &view.objects.container;
-        let convene_servers = view.servers.iter_mut().filter(|server| {
-            let calls_convene_by_path = convene_program(container) != "convene";
-            let has_convene = server.uses_convene() || calls_convene_by_path;
-            has_convene && server.disk.get().is_some() && !server.lacks_agent
-        });
-        join_all(convene_servers.map(async |server| {
+        let objects = &view.objects;
+        join_all(view.servers.iter_mut().map(async |server| {
+            let convene = objects.agent_in(server.pod.as_ref()).convene();
+            let has_convene = server.uses_convene() || convene.path.is_some();
+            if !has_convene || server.disk.get().is_none() || server.lacks_agent {
+                return;
+            }
             let shell = Shell {
                 kubectl: &self.inspector.kubectl,
                 pod: &server.name,
-                container: &container.name,
+                container: &objects.container.name,
             };
-            server.diagnoses = shell.diagnoses(container).await;
+            match shell.diagnoses(&server.settings, &convene).await {
+                Ok(diagnoses) => server.diagnoses = Some(diagnoses),
+                Err(error) => server.diagnosis_error = Some(error.to_string()),
+            }
         }))
         .await;
     }

@@ -4,7 +4,7 @@
 //! unused port on a ClusterIP Service is harmless, whereas a missing one cuts a server off.
 
 use crate::template::template;
-use convene_consul::config::{AgentConfig, SERF_PORT};
+use convene_consul::config::{AgentConfig, ports};
 use serde_json::{Value, json};
 
 /// Returns the default ports, followed by any others that `configs` set.
@@ -35,7 +35,7 @@ fn config_key(port: &Value) -> String {
 
 /// Whether `configs` move a gossip port, which a Service lists for both TCP and UDP.
 pub fn has_new_udp_port(configs: &[AgentConfig]) -> bool {
-    let defaults = [("ports.serf_lan", SERF_PORT), ("ports.serf_wan", 8302)];
+    let defaults = [ports::SERF_LAN, ports::SERF_WAN];
     configs.iter().any(|config| {
         (defaults.iter())
             .any(|(key, default)| config.port(key).is_some_and(|port| port != *default))

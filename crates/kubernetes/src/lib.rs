@@ -1,7 +1,6 @@
 //! A Kubernetes API client with a timeout on every request, and helpers for the objects that
 //! convene reads or writes.
 
-pub mod auto_repair;
 mod cli;
 mod conditions;
 mod config;

@@ -9,6 +9,8 @@ use std::time::SystemTime;
 /// The label that a per-Pod Service selects on. A server sets it to `false` when it shuts down, so
 /// that connections to the Service are refused instead of timing out.
 pub const REACHABLE: &str = "convene.dev/reachable";
+/// The Pod annotation that overrides `--auto-repair`.
+pub const AUTO_REPAIR: &str = "convene.dev/auto-repair";
 /// The label that Kubernetes adds to the Pods of a StatefulSet, and to no others.
 pub const POD_NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
 /// The annotation that overrides whether this Pod's server leaves the cluster on shutdown:

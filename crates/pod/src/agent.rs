@@ -1,6 +1,9 @@
 //! Finds the agent's container, and reads how it runs Consul and convene.
 
 mod config;
+mod convene;
+
+pub use convene::{Convene, Setting};
 
 use crate::command::{CommandLine, arguments, joined_command};
 use crate::environment::Environment;
@@ -101,10 +104,11 @@ impl<'a> Agent<'a> {
 
     fn detect_form(&self) -> Form {
         if self.command.calls_convene("run") {
-            let variable = self.variable("CONVENE_EXEC");
-            let is_exec = self.command.has_word("--exec")
-                || variable.as_deref().and_then(parse_bool) == Some(true);
-            return if is_exec { Form::Exec } else { Form::Run };
+            return if self.is_exec() {
+                Form::Exec
+            } else {
+                Form::Run
+            };
         }
         // In the consul-convene image, convene is the entrypoint.
         let has_convene_entrypoint =
@@ -135,10 +139,7 @@ impl<'a> Agent<'a> {
     /// Returns the command of the preStop hook, which is empty if there is none.
     pub fn pre_stop(&self) -> CommandLine {
         let lifecycle = self.container.lifecycle.as_ref();
-        let command =
-            lifecycle.and_then(|it| it.pre_stop.as_ref()?.exec.as_ref()?.command.as_ref());
-        let arguments = command.into_iter().flatten().map(String::as_str);
-        CommandLine::parse(&Vec::from_iter(arguments))
+        CommandLine::of_exec(lifecycle.and_then(|it| it.pre_stop.as_ref()?.exec.as_ref()))
     }
 
     /// Returns the value of an environment variable. An unknown value starts with `$`.
@@ -157,39 +158,16 @@ impl<'a> Agent<'a> {
         Some(&flag.value)
     }
 
-    /// Returns the values of a flag of `convene run` or `convene init`, or else those of its
-    /// environment variable.
-    pub fn option(&self, name: &str) -> Vec<String> {
-        let init = self.init();
-        let caller = init.as_ref().unwrap_or(self);
-        caller.option_in(&caller.command, name)
-    }
-
-    /// Like [`Self::option`], for the command that stops the agent: `convene run` or the hook.
-    pub fn shutdown_option(&self, name: &str) -> Vec<String> {
-        if self.form.exits_before_agent() {
-            self.option_in(&self.pre_stop(), name)
-        } else {
-            self.option_in(&self.command, name)
-        }
-    }
-
-    fn option_in(&self, command: &CommandLine, name: &str) -> Vec<String> {
-        let variable = self.variable(&format!(
-            "CONVENE_{}",
-            name.to_uppercase().replace('-', "_")
-        ));
-        let mut values = command.option(name);
-        if values.is_empty() {
-            values.extend(variable.as_deref());
-        }
-        let values = values.into_iter().flat_map(|value| value.split(';'));
-        values.map(str::to_owned).collect()
+    /// Returns the number of the container port with this name.
+    pub fn named_port(&self, name: &str) -> Option<u16> {
+        let mut ports = self.container.ports.iter().flatten();
+        let port = ports.find(|port| port.name.as_deref() == Some(name))?;
+        port.container_port.try_into().ok()
     }
 
     /// Returns convene's `--discover` values, or else the agent's join addresses.
     pub fn sources(&self) -> Vec<String> {
-        let mut sources = self.option("discover");
+        let mut sources = self.convene().discover;
         if sources.is_empty() {
             sources.extend(self.config.joins().into_iter().map(str::to_owned));
         }

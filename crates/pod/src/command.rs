@@ -2,7 +2,7 @@
 
 use crate::shell::{self, Command};
 use convene_consul::config::entrypoint::{is_consul, is_entrypoint};
-use k8s_openapi::api::core::v1::Container;
+use k8s_openapi::api::core::v1::{Container, ExecAction};
 
 /// A command line, with any inline shell script split into its commands.
 #[derive(Default)]
@@ -13,6 +13,12 @@ pub struct CommandLine {
 impl CommandLine {
     pub fn of(container: &Container) -> Self {
         Self::parse(&arguments(container))
+    }
+
+    /// Returns the command of a probe or a hook, which is empty if there is none.
+    pub(crate) fn of_exec(action: Option<&ExecAction>) -> Self {
+        let arguments = action.into_iter().flat_map(|it| &it.command).flatten();
+        Self::parse(&Vec::from_iter(arguments.map(String::as_str)))
     }
 
     pub fn parse(arguments: &[&str]) -> Self {
@@ -62,7 +68,7 @@ impl CommandLine {
     }
 
     /// Returns the path by which the command calls this subcommand of convene.
-    pub fn convene_path(&self, subcommand: &str) -> Option<&str> {
+    pub(crate) fn convene_path(&self, subcommand: &str) -> Option<&str> {
         self.commands().find_map(|it| it.convene_path(subcommand))
     }
 
@@ -87,7 +93,7 @@ impl CommandLine {
     }
 
     /// Returns the values of one of convene's flags, given as `--name=VALUE` or `--name VALUE`.
-    pub fn option(&self, name: &str) -> Vec<&str> {
+    pub(crate) fn option(&self, name: &str) -> Vec<&str> {
         let flag = format!("--{name}");
         let next_words = self.words().skip(1).chain([""]);
         self.words()

@@ -15,11 +15,12 @@ mod files;
 mod image;
 pub mod shell;
 pub mod signals;
+pub mod values;
 pub mod volumes;
 
 pub use agent::{
-    Agent, Form, IMAGE_USER, Role, agent_container, init_container, running_containers,
-    runs_consul, runs_other_agent,
+    Agent, Convene, Form, IMAGE_USER, Role, Setting, agent_container, init_container,
+    running_containers, runs_consul, runs_other_agent,
 };
 pub use command::{CommandLine, arguments, is_wrapped_in_convene, joined_command};
 pub use image::Image;

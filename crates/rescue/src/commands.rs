@@ -9,7 +9,6 @@ use convene_consul::recovery::RECOVERY_SNAPSHOT_FLAG_FILE;
 use convene_doctor::checks::MESHES;
 use convene_doctor::cluster::slow::SLOW_POD_TIMEOUT;
 use convene_doctor::cluster::{Server, View};
-use convene_doctor::collect::convene_program;
 use convene_doctor::kubectl::quoted;
 use convene_kubernetes::pod::POD_NAME_LABEL;
 use convene_kubernetes::stateful_set::marker_name;
@@ -317,7 +316,7 @@ impl CommandBuilder<'_> {
     /// Returns a shell script that changes to the server's data directory and runs `commands`.
     fn in_data_dir(&self, server: &str, commands: &[&str]) -> String {
         let data_dir = match self.view.server(server) {
-            Some(server) if server.disk.get().is_some() => server.settings.data_dir.clone(),
+            Some(server) if server.disk.get().is_some() => server.settings.data_path().to_owned(),
             _ => self.view.objects.data_path(),
         };
         format!("cd {}{AND}{}", quoted(&data_dir), commands.join(AND))
@@ -461,11 +460,14 @@ impl CommandBuilder<'_> {
         let stopped_servers: Vec<_> = lost.iter().cloned().chain(unmatched_addresses).collect();
         // The Pod may run an earlier version, which lacks the name `--lost`.
         let stopped_flag = format!("--stopped={}", stopped_servers.join(","));
+        let convene = view.objects.agent_in(server.pod.as_ref()).convene();
+        let data_dir_flag = server.settings.data_dir_flag();
         let exec = ["exec", &server.name, "-c", &container.name, "--"];
         self.kubectl(
             &[
                 &exec[..],
-                &[convene_program(container), "recover"],
+                &[convene.program(), "recover"],
+                data_dir_flag.as_deref().as_slice(),
                 flags,
                 &[&stopped_flag],
             ]

@@ -13,9 +13,10 @@ use crate::lifecycle::wiring;
 use crate::settings::Advertise;
 use crate::volume::START_NOW;
 use convene_consul::recovery::WAL_SEGMENT_SIZE;
-use convene_kubernetes::auto_repair::{self, ANNOTATION};
 use convene_kubernetes::events::Events;
+use convene_kubernetes::pod::AUTO_REPAIR;
 use convene_kubernetes::{Error, pod};
+use convene_pod::values;
 use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason, error_chain};
 use convene_rules::monitor::failover::{CONNECT_INTERVAL, Failover};
@@ -102,20 +103,20 @@ impl Monitor {
             }
             Ok(PodStatus::Gone | PodStatus::Replaced) | Err(_) => return,
         };
-        let value = pod::annotation(&own_pod, ANNOTATION);
+        let value = pod::annotation(&own_pod, AUTO_REPAIR);
         if !self.state().auto_repair.record_annotation(value) {
             return;
         }
         if let Some(value) = value
-            && let Err(error) = auto_repair::parse(value)
+            && let Err(error) = values::boolean(value)
         {
-            let message = format!("ignoring the annotation {ANNOTATION}={value:?}: {error}");
+            let message = format!("ignoring the annotation {AUTO_REPAIR}={value:?}: {error}");
             self.warn(Failure::new(Reason::InvalidConfiguration, message));
         }
         let enabled = self.state().auto_repair.is_enabled();
         info!(
             auto_repair = enabled,
-            "the annotation {ANNOTATION} has changed"
+            "the annotation {AUTO_REPAIR} has changed"
         );
     }
 

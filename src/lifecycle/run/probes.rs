@@ -11,13 +11,13 @@ use super::http::serve;
 use crate::lifecycle::executor::restart_on_panic;
 use crate::lifecycle::monitor::disk_status::disk_status;
 use crate::lifecycle::monitor::queries::{AgentObserver, Probe};
+use convene_pod::values::ProbePort;
 use convene_report::metrics::{METRICS, METRICS_CONTENT_TYPE as METRICS_TYPE};
 use convene_report::{Failure, Reason};
 use hyper::header::CONTENT_TYPE;
 use hyper::{Response, StatusCode, http};
 use serde_json::json;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -36,32 +36,6 @@ const LEADER_PATH: &str = "v1/status/leader";
 const RAFT_PEERS_PATH: &str = "v1/status/peers";
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
-
-/// The probe server's listen address: a port on all interfaces, or an IP address and a port.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ProbePort {
-    ip: Option<IpAddr>,
-    pub port: u16,
-}
-
-impl FromStr for ProbePort {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        const INVALID_FORMAT: &str =
-            "expected a port, or an address and a port such as 127.0.0.1:8510";
-        let (ip, port) = match text.rsplit_once(':') {
-            // Brackets are optional for IPv6, because `$(POD_IP):8510` expands without them.
-            Some((ip, port)) => (Some(ip.trim_matches(['[', ']'])), port),
-            None => (None, text),
-        };
-        let ip = ip.map(str::parse).transpose().map_err(|_| INVALID_FORMAT)?;
-        match port.parse() {
-            Ok(port @ 1..) => Ok(Self { ip, port }),
-            _ => Err(INVALID_FORMAT),
-        }
-    }
-}
 
 /// The state that the probe server reads.
 #[derive(Clone)]
@@ -202,31 +176,5 @@ impl Probes {
         let refresh_task = tokio::spawn(async move { observer.refresh(probe).await });
         let _ = timeout(REFRESH_TIMEOUT, refresh_task).await;
         Ok(self.observer.borrow().evaluate(probe)? + "\n")
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn probe_port_accepts_an_optional_address() {
-        let parse = |text: &str| text.parse().map(|ProbePort { ip, port }| (ip, port));
-        let parsed_with_ip = |ip: &str| Ok((ip.parse().ok(), 8510));
-        assert_eq!(parse("8510"), Ok((None, 8510)));
-        assert_eq!(parse("127.0.0.1:8510"), parsed_with_ip("127.0.0.1"));
-        assert_eq!(parse("[fd00::1]:8510"), parsed_with_ip("fd00::1"));
-        assert_eq!(parse("fd00::1:8510"), parsed_with_ip("fd00::1"));
-        for invalid in [
-            "",
-            "0",
-            "x",
-            "65536",
-            ":8510",
-            "$(POD_IP):8510",
-            "127.0.0.1:",
-        ] {
-            assert!(parse(invalid).is_err(), "{invalid}");
-        }
     }
 }

@@ -4,9 +4,12 @@ use crate::lifecycle::context::Context;
 use crate::settings::Container;
 use crate::volume::START_NOW;
 use convene_kubernetes::events::EventType;
+use convene_pod::{agent_container, init_container};
 use convene_report::log::LogRateLimiter;
 use convene_report::{Failure, Reason};
+use k8s_openapi::api::core::v1::Pod;
 use std::time::Duration;
+use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep};
 use tracing::field::display;
 use tracing::warn;
@@ -58,6 +61,8 @@ pub(super) struct WaitReporter<'a> {
     cause: Option<Failure>,
     log: LogRateLimiter,
     next_event: Instant,
+    /// The name of this container, if the Pod could be read when it was first needed.
+    container: OnceCell<Option<String>>,
 }
 
 impl<'a> WaitReporter<'a> {
@@ -71,6 +76,7 @@ impl<'a> WaitReporter<'a> {
             cause: None,
             log: LogRateLimiter::default(),
             next_event: now,
+            container: OnceCell::new(),
         }
     }
 
@@ -89,11 +95,26 @@ impl<'a> WaitReporter<'a> {
         self.wait_with(blocker, LastResorts::default()).await;
     }
 
+    async fn container_name(&self) -> Option<String> {
+        let Context { config, kube, .. } = self.context;
+        let pod = kube.get::<Pod>(config.pod_name()).await.ok()??.spec?;
+        let container = match config.container() {
+            Container::Init => init_container(&pod),
+            Container::Agent => agent_container(&pod, &[]),
+        };
+        Some(container?.name.clone())
+    }
+
     /// Returns the instructions for forcing the start.
-    fn start_now_help(&self) -> String {
+    async fn start_now_help(&self) -> String {
         let Context { config, data, .. } = self.context;
         let path = data.path.join(START_NOW);
         let path = path.display();
+        let container = self
+            .container
+            .get_or_init(|| self.container_name())
+            .await
+            .as_deref();
         let command = match config.namespace() {
             None => format!("touch {path}"),
             // convene's image has no `touch`, so use a busybox debug container. It needs the
@@ -101,12 +122,16 @@ impl<'a> WaitReporter<'a> {
             // `runAsUser`.
             Some(namespace) if config.container() == Container::Init => format!(
                 "kubectl debug --namespace={namespace} {} --profile=general --image=busybox \
-                 --target=INIT_CONTAINER -- touch /proc/1/root{path}",
-                config.pod_name()
+                 --target={} -- touch /proc/1/root{path}",
+                config.pod_name(),
+                container.unwrap_or("INIT_CONTAINER")
             ),
             Some(namespace) => format!(
-                "kubectl exec --namespace={namespace} {} -- touch {path}",
-                config.pod_name()
+                "kubectl exec --namespace={namespace} {}{} -- touch {path}",
+                config.pod_name(),
+                container
+                    .map(|name| format!(" -c {name}"))
+                    .unwrap_or_default()
             ),
         };
         format!(
@@ -146,7 +171,7 @@ impl<'a> WaitReporter<'a> {
             message += &format!(". {repair}");
         }
         if last_resorts.start_now {
-            message += &self.start_now_help();
+            message += &self.start_now_help().await;
         }
         let now = Instant::now();
         if self.reason != Some(reason) {

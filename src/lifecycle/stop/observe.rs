@@ -9,6 +9,7 @@ use crate::lifecycle::gossip;
 use crate::lifecycle::observe::{port, replicas};
 use crate::lifecycle::peers::Search;
 use convene_consul::Member;
+use convene_consul::config::ports;
 use convene_kubernetes::Error;
 use convene_kubernetes::stateful_set::{Ordinal, ordinals};
 use convene_rules::stop::cause::{Cause, ShutdownMode};
@@ -25,9 +26,6 @@ use k8s_openapi::api::core::v1::Pod;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use tokio::time::timeout;
-
-/// Consul's default for `ports.serf_wan`.
-const SERF_WAN_PORT: u16 = 8302;
 
 impl Shutdown<'_> {
     pub(super) async fn observe(&self) -> Observation {
@@ -207,8 +205,9 @@ async fn server_names(shutdown: &Shutdown<'_>) -> BTreeMap<IpAddr, String> {
 /// Queries each server for its own entry in the WAN pool. A server's own entry shows its leave half
 /// a second earlier than its peers' member lists do.
 async fn wan_members_from_gossip(context: &Context, servers: &ServerAddrs) -> Vec<Member> {
-    let port = context.config.agent().number("ports.serf_wan");
-    let Ok(port) = port.map_or(Ok(SERF_WAN_PORT), u16::try_from) else {
+    let (setting, default) = ports::SERF_WAN;
+    let port = context.config.agent().number(setting);
+    let Ok(port) = port.map_or(Ok(default), u16::try_from) else {
         return Vec::new();
     };
     let queries = servers.iter().map(async |server| {

@@ -15,14 +15,15 @@ const SERVER_PORT: u16 = 8300;
 /// Starts the first of three ready servers, whose agent reports server number `leader` as the
 /// leader. The other two refuse connections.
 fn running(kubernetes: &Kubernetes, leader: usize) -> (LocalServer, [IpAddr; 3]) {
-    running_with(kubernetes, leader, &[])
+    running_with(kubernetes, leader, &[], &[])
 }
 
-/// Like [`running`], with additional flags for `convene run`.
+/// Like [`running`], with additional flags and environment variables for `convene run`.
 fn running_with(
     kubernetes: &Kubernetes,
     leader: usize,
     flags: &[&str],
+    variables: &[(&str, &str)],
 ) -> (LocalServer, [IpAddr; 3]) {
     let mut server = fake("echo up; exec sleep 600");
     let ips = [server.ip, new_ip(), new_ip()];
@@ -49,6 +50,9 @@ fn running_with(
     server
         .in_kubernetes(kubernetes)
         .set("CONSUL_HTTP_ADDR", &api.to_string());
+    for (name, value) in variables {
+        server.set(name, value);
+    }
     run_fake(&mut server, flags);
     (server, ips)
 }
@@ -155,7 +159,7 @@ fn set_auto_repair(kubernetes: &Kubernetes, server: &LocalServer, enabled: bool)
 fn auto_repair_flag_prevents_marking_until_the_annotation_overrides_it() {
     let kubernetes = api();
     kubernetes.allow(&status_permission());
-    let (leader, ips) = running_with(&kubernetes, 0, &["--auto-repair=false"]);
+    let (leader, ips) = running_with(&kubernetes, 0, &["--auto-repair=false"], &[]);
     let _blocked = blackhole(ips[2], SERVER_PORT);
     leader.until_logged("RepairSkipped");
     assert_eq!(readiness(&kubernetes, 2), "True");
@@ -164,6 +168,16 @@ fn auto_repair_flag_prevents_marking_until_the_annotation_overrides_it() {
     leader.until_logged("ServerSilent");
     assert_eq!(readiness(&kubernetes, 2), "False");
     assert_eq!(leader.count("RepairSkipped"), 1);
+}
+
+#[test]
+fn false_auto_repair_variable_prevents_marking() {
+    let kubernetes = api();
+    kubernetes.allow(&status_permission());
+    let (leader, ips) = running_with(&kubernetes, 0, &[], &[("CONVENE_AUTO_REPAIR", "false")]);
+    let _blocked = blackhole(ips[2], SERVER_PORT);
+    leader.until_logged("RepairSkipped");
+    assert_eq!(readiness(&kubernetes, 2), "True");
 }
 
 #[test]

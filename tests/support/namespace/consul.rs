@@ -23,7 +23,11 @@ impl TestNamespace {
         AgentApi {
             has_tls,
             token: self.token(),
-            ..AgentApi::new(ip, if has_tls { 8501 } else { 8500 }, REQUEST_TIMEOUT)
+            ..AgentApi::new(
+                ip,
+                if has_tls { 8501 } else { self.http_port },
+                REQUEST_TIMEOUT,
+            )
         }
     }
 

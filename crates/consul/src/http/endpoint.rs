@@ -1,13 +1,11 @@
 //! The address of an agent's HTTP API.
 
+use crate::config::ports::{HTTP_PORT, HTTPS_PORT};
 use convene_network::dns::Host;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::net::Ipv6Addr;
 use std::path::PathBuf;
-
-pub const HTTP_PORT: u16 = 8500;
-pub const HTTPS_PORT: u16 = 8501;
 
 /// The address of an agent's HTTP API. Serialized in convene's state file as a URL, such as
 /// `http://127.0.0.1:8500` or `unix:///run/consul.sock`.

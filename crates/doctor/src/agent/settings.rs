@@ -1,19 +1,20 @@
 //! The parts of a remote agent's configuration that `convene doctor` and `convene rescue` need.
 
 use convene_consul::config::command::with_flags;
-use convene_consul::config::{AgentConfig, DEFAULT_DATA_DIR, Format, SERF_PORT, SERVER_PORT};
+use convene_consul::config::{AgentConfig, DEFAULT_DATA_DIR, Format, SERVER_PORT, ports};
 use convene_consul::credentials::Tls;
 use convene_consul::http::{HTTP_PORT, HTTPS_PORT};
+use convene_pod::Agent;
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
 use std::net::IpAddr;
 
 const DEFAULT_PORTS: [(&str, u16); 5] = [
-    ("ports.server", SERVER_PORT),
-    ("ports.serf_lan", SERF_PORT),
-    ("ports.http", HTTP_PORT),
-    ("ports.https", HTTPS_PORT),
-    ("ports.dns", 8600),
+    ports::SERVER,
+    ports::SERF_LAN,
+    ports::HTTP,
+    ports::HTTPS,
+    ports::DNS,
 ];
 
 /// A fingerprint for comparing gossip keys without retaining them.
@@ -32,7 +33,8 @@ impl KeyId {
 /// The settings of a server's agent, merged from its config files and command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
-    pub data_dir: String,
+    /// `None` if it could not be read: see [`Self::data_path`].
+    pub data_dir: Option<String>,
     pub node_name: Option<String>,
     pub node_id: Option<String>,
     pub advertise: Option<IpAddr>,
@@ -68,7 +70,49 @@ impl Settings {
                 .or_else(|_| config.merge(content.as_bytes(), Format::Hcl));
         }
         let flags = command.into_iter().skip_while(|word| *word != "agent");
-        let config = with_flags(config, flags.skip(1));
+        Self::from_config(&with_flags(config, flags.skip(1)))
+    }
+
+    /// Infers the settings from the manifest and its named ports. Values that may be unexpanded
+    /// variables are omitted.
+    pub fn from_manifest(agent: &Agent) -> Self {
+        let mut settings = Self {
+            data_dir: agent.data_dir.clone(),
+            node_name: None,
+            ..Self::from_config(&agent.config)
+        };
+        if agent
+            .config
+            .text("encrypt")
+            .is_some_and(|key| key.contains('$'))
+        {
+            settings.gossip_key = None;
+        }
+        if let Some(port) = agent.named_port("http") {
+            settings.api_port = port;
+        } else if let Some(port) = agent.named_port("https") {
+            (settings.api_port, settings.api_tls) = (port, Some(Tls::default()));
+        }
+        settings.server_port = agent.named_port("server").unwrap_or(settings.server_port);
+        settings
+    }
+
+    /// Returns the data directory, or else that of Consul's image.
+    pub fn data_path(&self) -> &str {
+        self.data_dir.as_deref().unwrap_or(DEFAULT_DATA_DIR)
+    }
+
+    /// Returns `--data-dir` for a command of convene, whose earlier versions find the directory
+    /// only while the agent runs. A guess or a relative path would override that search.
+    pub fn data_dir_flag(&self) -> Option<String> {
+        let path = self
+            .data_dir
+            .as_ref()
+            .filter(|path| path.starts_with('/'))?;
+        Some(format!("--data-dir={path}"))
+    }
+
+    fn from_config(config: &AgentConfig) -> Self {
         let has_http = config.number("ports.http").is_none_or(|port| port > 0);
         let api_port = if has_http {
             config.port("ports.http").unwrap_or(HTTP_PORT)
@@ -76,7 +120,7 @@ impl Settings {
             config.port("ports.https").unwrap_or(HTTPS_PORT)
         };
         Self {
-            data_dir: config.text("data_dir").unwrap_or(DEFAULT_DATA_DIR).into(),
+            data_dir: config.text("data_dir").map(str::to_owned),
             node_name: config.text("node_name").map(str::to_owned),
             node_id: config.node_id(),
             advertise: config.text("advertise_addr").and_then(|ip| ip.parse().ok()),
@@ -120,7 +164,7 @@ mod tests {
         let settings = Settings::read(command.split(' ').chain([hcl_flag]), files);
         assert_eq!((settings.server_port, settings.api_port), (8400, 3));
         assert_eq!(settings.api_tls.unwrap().key_file, Some("/tls/key".into()));
-        assert_eq!(settings.data_dir, "/bitnami/consul");
+        assert_eq!(settings.data_dir.unwrap(), "/bitnami/consul");
         assert_eq!(settings.overridden_ports, [(8300, 8400), (8501, 3)].into());
         assert_eq!(settings.gossip_key, None);
         let with_key = Settings::read(["agent", "-encrypt", "a2V5"], []);

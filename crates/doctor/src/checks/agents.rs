@@ -163,9 +163,8 @@ pub fn not_bootstrapped(view: &View) -> Option<Finding> {
     let replicas = view.servers.len();
     // Check convene's `--expect` first, since it overrides Consul's `-bootstrap-expect`.
     let manifest = view.objects.agent();
-    let expect = manifest.option("expect").pop();
-    if let Some(expect) =
-        expect.filter(|value| value.parse().is_ok_and(|value: usize| value > replicas))
+    if let Some(expect) = manifest.convene().expect
+        && expect as usize > replicas
     {
         return Some(Finding::for_stateful_set(
             view,

@@ -3,9 +3,8 @@
 use super::check::Finding;
 use super::commands;
 use crate::cluster::View;
-use convene_kubernetes::auto_repair::{ANNOTATION, parse};
-use convene_kubernetes::pod::annotation;
-use convene_pod::Form;
+use convene_kubernetes::pod::{AUTO_REPAIR, annotation};
+use convene_pod::{Form, values};
 
 pub fn disabled(view: &View) -> Option<Finding> {
     // Only `convene run` stays alongside the agent, so no other form has auto-repair.
@@ -13,17 +12,16 @@ pub fn disabled(view: &View) -> Option<Finding> {
     if agent.form != Form::Run {
         return None;
     }
-    let flag = agent.option("auto-repair").pop();
-    let is_enabled_by_flag = flag.and_then(|value| parse(&value).ok());
+    let is_enabled_by_flag = agent.convene().auto_repair.get();
     Finding::per_server(view, "pod", |server| {
-        let pod_setting = annotation(server.pod.as_ref()?, ANNOTATION);
+        let pod_setting = annotation(server.pod.as_ref()?, AUTO_REPAIR);
         match (
-            pod_setting.and_then(|value| parse(value).ok()),
+            pod_setting.and_then(|value| values::boolean(value).ok()),
             is_enabled_by_flag,
         ) {
             (Some(false), _) => Some((
-                format!("disabled by the annotation {ANNOTATION}"),
-                commands::remove_annotation(view, &server.name, ANNOTATION),
+                format!("disabled by the annotation {AUTO_REPAIR}"),
+                commands::remove_annotation(view, &server.name, AUTO_REPAIR),
             )),
             (None, Some(false)) => Some((
                 "disabled by --auto-repair or CONVENE_AUTO_REPAIR".to_owned(),

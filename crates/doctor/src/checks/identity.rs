@@ -74,7 +74,7 @@ pub fn same_node_id(view: &View) -> Option<Finding> {
 /// a cluster. convene persists a configured ID in that file, so removing `-node-id` is not enough.
 fn remove_id_command(view: &View, server: &Server) -> Option<String> {
     let stores_configured_id = server.disk.get()?.node_id == server.settings.node_id;
-    let file = format!("{}/node-id", server.settings.data_dir);
+    let file = format!("{}/node-id", server.settings.data_path());
     (stores_configured_id && server.is_empty())
         .then(|| commands::remove_file(view, &server.name, &file))
 }

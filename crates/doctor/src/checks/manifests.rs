@@ -5,9 +5,9 @@ use super::check::Finding;
 use super::commands::{self, UPDATE_MANIFEST_HINT, commented_out};
 use super::setup::required_dns_service;
 use crate::cluster::View;
-use convene_pod::Form;
 use convene_pod::budget::{only_stateful_pods, selects_pod};
 use convene_pod::checks::{self, needs_leader};
+use convene_pod::{Form, Setting};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -137,7 +137,7 @@ pub fn probe_port(view: &View) -> Option<Finding> {
     let mistake = checks::probe_port(&agent)?;
     let fix = match checks::convene_probe_port(agent.container) {
         Some(IntOrString::Int(port))
-            if agent.form == Form::Run && agent.option("probe-port").is_empty() =>
+            if agent.form == Form::Run && agent.convene().probe_port == Setting::Unset =>
         {
             let variable = json!({"name": "CONVENE_PROBE_PORT", "value": port.to_string()});
             commands::patch_container(view, "env", &json!([variable]))

@@ -140,8 +140,8 @@ fn peer_ports(view: &View, server: &Server) -> Vec<u16> {
         .get(&SERF_PORT)
         .unwrap_or(&SERF_PORT);
     let mut ports = vec![settings.server_port, *gossip_port];
-    let probe_address = view.objects.agent().option("probe-port").pop();
-    ports.extend(probe_address.and_then(|address| address.rsplit(':').next()?.parse::<u16>().ok()));
+    let probe_port = view.objects.agent().convene().probe_port.get();
+    ports.extend(probe_port.map(|address| address.port));
     ports
 }
 

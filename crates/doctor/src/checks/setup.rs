@@ -6,7 +6,7 @@ use super::role_coverage::may_have_role;
 use crate::cluster::{Server, View};
 use convene_kubernetes::pod::{REACHABLE, addresses};
 use convene_pod::discovery::DiscoveryService;
-use convene_pod::{Agent, Form, checks};
+use convene_pod::{Agent, Form, Setting, checks};
 use k8s_openapi::api::core::v1::{Container, Service};
 use kube::ResourceExt;
 use serde_json::{Map, json};
@@ -146,11 +146,11 @@ fn convene_can_read_pods(view: &View) -> bool {
 /// Returns the `--grace-period` that applies to shutdown, in seconds. `None` if the manifest does
 /// not reveal it.
 fn assumed_grace_period(agent: &Agent) -> Option<u64> {
-    let Some(text) = agent.shutdown_option("grace-period").pop() else {
-        return Some(DEFAULT_GRACE_PERIOD_S);
-    };
-    let with_unit = humantime::parse_duration(&text).map(|duration| duration.as_secs());
-    with_unit.or_else(|_| text.parse()).ok()
+    match agent.convene().grace_period {
+        Setting::Unset => Some(DEFAULT_GRACE_PERIOD_S),
+        Setting::Is(duration) => Some(duration.as_secs()),
+        Setting::Unknown => None,
+    }
 }
 
 /// Whether Consul has ACLs, and convene is known to have no token.

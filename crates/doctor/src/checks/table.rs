@@ -371,6 +371,15 @@ pub fn examine(view: &View) -> DoctorReport {
             .not_checked
             .push(format!("the log of consul-secure: {error}"));
     }
+    report
+        .not_checked
+        .extend(view.servers.iter().filter_map(|server| {
+            let error = server.diagnosis_error.as_ref()?;
+            Some(format!(
+                "convene's discovery, Role and token in {}: {error}",
+                server.name
+            ))
+        }));
     let settling_names = view.settling_servers().join(", ");
     if !settling_names.is_empty() {
         let seconds = SETTLE_TIME.as_secs();

@@ -8,7 +8,7 @@ use convene_kubernetes::ownership::MarkerOwnership;
 use convene_pod::checks::data_in_image_volume;
 use convene_pod::discovery::{Labels, pod_labels};
 use convene_pod::volumes::{is_temporary, mount_at, mounts, volume_of};
-use convene_pod::{Agent, Image, agent_container, arguments, init_container};
+use convene_pod::{Agent, Image, agent_container, arguments, init_container, running_containers};
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::batch::v1::CronJob;
 use k8s_openapi::api::core::v1::{
@@ -36,7 +36,7 @@ pub struct Objects {
     pub pod_spec: PodSpec,
     /// The container that runs the agent.
     pub container: Container,
-    /// The data directory that a running agent uses. `None` if no agent could be inspected.
+    /// The data directory of a running or waiting server. `None` if none could be inspected.
     pub data_dir: Option<String>,
     /// The StatefulSet's warning Events, oldest first.
     pub warning_events: Known<Vec<Event>>,
@@ -147,6 +147,18 @@ impl Objects {
         let mut agent = Agent::read(&self.pod_spec, &self.container, &[]);
         agent.data_dir = self.data_dir.clone().or(agent.data_dir);
         agent
+    }
+
+    /// Returns the agent as a server's Pod shows it, which differs from the template during a
+    /// rollout. Falls back to the template if there is no Pod.
+    pub fn agent_in<'a>(&'a self, pod: Option<&'a Pod>) -> Agent<'a> {
+        let own = pod.and_then(|pod| {
+            let spec = pod.spec.as_ref()?;
+            let container = running_containers(spec).find(|it| it.name == self.container.name)?;
+            Some((spec, container))
+        });
+        let (spec, container) = own.unwrap_or((&self.pod_spec, &self.container));
+        Agent::read(spec, container, &[])
     }
 
     /// Returns the init container that runs `convene init`.

@@ -66,6 +66,8 @@ pub struct Server {
     pub probe_failure: Option<String>,
     /// The problems that `convene discover` reports in the Pod. `None` if it could not be run.
     pub diagnoses: Option<Vec<Diagnosis>>,
+    /// Why `convene discover` failed in a Pod that should be able to run it.
+    pub diagnosis_error: Option<String>,
     /// Whether convene could not read the agent's configuration, and therefore started its command
     /// unchanged. Taken from convene's metrics.
     pub is_unprotected: Option<bool>,

@@ -6,8 +6,9 @@ use convene_consul::credentials::{Secret, Tls};
 use convene_consul::recovery::memory::{CGROUP, ContainerMemory, MEMORY_FILES};
 use convene_consul::serf_snapshot::{SERF_SNAPSHOT_FILE, parse_serf_snapshot};
 use convene_network::certificate;
-use k8s_openapi::api::core::v1::Container;
+use convene_pod::Convene;
 use k8s_openapi::jiff::Timestamp;
+use serde::Deserialize;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -19,18 +20,9 @@ const MAX_ATTEMPTS: usize = 3;
 const OUTPUT_TERMINATOR: char = '\x1e';
 /// The character that [`PRINT_CONFIG_FILES`] prints after each file.
 const FILE_TERMINATOR: char = '\x0c';
-/// A script that sets the shell variable `p` to the agent's directory in /proc, and prints the
-/// agent's PID. Without an agent, the script fails and sets `p` to the directory of PID 1, whose
-/// arguments may include the agent's command.
-const FIND_AGENT: &str = r#"for p in $(grep -lx consul /proc/[0-9]*/comm); do
-  p=${p%/comm}; tr '\0' '\n' <$p/cmdline | grep -qx agent && break; p=
-done; [ "$p" ] && echo ${p#/proc/} || ! p=/proc/1"#;
-/// Prints the config files that the agent's `-config-file` and `-config-dir` flags refer to, each
-/// followed by a form feed. Must run after `FIND_AGENT`, which sets `p`.
-const PRINT_CONFIG_FILES: &str = r#"cd $p/cwd
-for c in $(tr '\0' '\n' <$p/cmdline | sed -n -E 's/^--?config-(dir|file)=//p; /^--?config-(dir|file)$/{n;p;}'); do
-  for f in $c $c/*; do case $f in $c | *.json | *.hcl) cat "$f"; printf '\f';; esac; done
-done; true"#;
+const FIND_AGENT: &str = include_str!("find-agent.sh");
+/// Must run after [`FIND_AGENT`].
+const PRINT_CONFIG_FILES: &str = include_str!("print-config.sh");
 /// Prints only the names of Consul's environment variables, because the values can be secrets.
 const PRINT_VARIABLE_NAMES: &str = r"env | sed -n 's/^\(CONSUL_[A-Z_]*\)=..*/\1/p'";
 
@@ -69,15 +61,17 @@ impl Shell<'_> {
         Err(io::Error::other("kubectl exec returned truncated output"))
     }
 
-    /// Returns the agent's config, and its PID if it is running.
-    pub async fn settings(&self) -> io::Result<(Settings, Option<String>)> {
+    /// Returns the agent's config if a process has its command, and its PID if it is running.
+    pub async fn settings(&self) -> io::Result<(Option<Settings>, Option<String>)> {
+        let print_command = r#"[ -z "$p" ] || cat "$p/cmdline""#;
         let [agent_pid, Some(command), Some(files)] = self
-            .run([FIND_AGENT, "cat $p/cmdline", PRINT_CONFIG_FILES])
+            .run([FIND_AGENT, print_command, PRINT_CONFIG_FILES])
             .await?
         else {
             return Err(io::Error::other("cannot read the agent's command"));
         };
-        let settings = Settings::read(command.split('\0'), files.split(FILE_TERMINATOR));
+        let settings = (!command.is_empty())
+            .then(|| Settings::read(command.split('\0'), files.split(FILE_TERMINATOR)));
         Ok((settings, agent_pid))
     }
 
@@ -89,27 +83,40 @@ impl Shell<'_> {
     }
 
     /// Runs `convene discover`, which changes nothing, and returns the problems that it reports.
-    /// `None` if that fails, or if the Pod's convene is too old to report any.
-    pub async fn diagnoses(&self, container: &Container) -> Option<Vec<Diagnosis>> {
+    pub async fn diagnoses(
+        &self,
+        settings: &Settings,
+        convene: &Convene,
+    ) -> io::Result<Vec<Diagnosis>> {
+        #[derive(Deserialize)]
+        struct Report {
+            problems: Vec<Diagnosis>,
+        }
+        let mut command = format!("{} discover --output=json", quoted(convene.program()));
+        if let Some(flag) = settings.data_dir_flag() {
+            command = format!("{command} {}", quoted(&flag));
+        }
         // Clear `CONVENE_DISCOVER`, so that the command uses the discovery sources that convene
         // saved on the volume when it started the agent. Ignore the exit code, which is 1 if no
         // peer was found.
-        let command = format!(
-            "CONVENE_DISCOVER= {} discover --output=json; true",
-            quoted(convene_program(container))
-        );
-        let [output] = self.run([&command]).await.ok()?;
-        let mut output: serde_json::Value = serde_json::from_str(&output?).ok()?;
-        serde_json::from_value(output.get_mut("problems")?.take()).ok()
+        let [output] = self
+            .run([&format!("CONVENE_DISCOVER= {command}; true")])
+            .await?;
+        let report: Report = serde_json::from_str(&output.unwrap_or_default()).map_err(|_| {
+            io::Error::other(format!(
+                "`{command}` failed, or is too old to report problems"
+            ))
+        })?;
+        Ok(report.problems)
     }
 
     /// Inspects the data directory, the certificates and the container's memory.
-    pub async fn disk(&self, settings: &Settings, container: &Container) -> io::Result<DiskState> {
+    pub async fn disk(&self, settings: &Settings, convene: &Convene) -> io::Result<DiskState> {
         // convene's directory stays on the volume after convene is removed from the Pod, so
         // `has_convene` also requires the binary or the process.
         let find_convene = format!(
             "command -v {} || grep -qx convene /proc/1/comm",
-            quoted(convene_program(container))
+            quoted(convene.program())
         );
         let tls = settings.rpc_tls.clone().unwrap_or_default();
         let [
@@ -132,7 +139,7 @@ impl Shell<'_> {
                 PRINT_VARIABLE_NAMES,
                 &cat(&tls.cert_file),
                 &cat(&tls.ca_file),
-                &format!("cd {} && ls", quoted(&settings.data_dir)),
+                &format!("cd {} && ls", quoted(settings.data_path())),
                 "ls raft",
                 "cat node-id",
                 "stat -c %Y node-id",
@@ -148,7 +155,7 @@ impl Shell<'_> {
         else {
             return Err(io::Error::other(format!(
                 "cannot read {}",
-                settings.data_dir
+                settings.data_path()
             )));
         };
         Ok(DiskState {
@@ -185,23 +192,6 @@ impl Shell<'_> {
                 .collect(),
         })
     }
-}
-
-/// Returns the path of the convene binary, as used by the container's command or readiness probe.
-/// Falls back to the bare name `convene`.
-pub fn convene_program(container: &Container) -> &str {
-    let probe = container
-        .readiness_probe
-        .iter()
-        .flat_map(|probe| &probe.exec)
-        .flat_map(|exec| &exec.command);
-    container
-        .command
-        .iter()
-        .chain(probe)
-        .flatten()
-        .find(|word| word.ends_with("/convene"))
-        .map_or("convene", String::as_str)
 }
 
 /// Parses Serf's keyring file, a JSON array of keys.

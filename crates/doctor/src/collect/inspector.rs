@@ -9,13 +9,12 @@ use super::pod::blocking_init_container;
 use crate::cluster::objects::Objects;
 use crate::cluster::{AgentState, InitContainer, Known, PodState, Server, Settings};
 use crate::kubectl::{Kubectl, Tunnel};
-use convene_consul::credentials::{Secret, Tls};
+use convene_consul::credentials::Secret;
 use convene_consul::http::Route;
 use convene_consul::log::redact_secrets;
 use convene_consul::{self as consul, AgentClient, rpc};
 use convene_kubernetes::{self as kubernetes, Kube, LogLine};
-use convene_pod::joined_command;
-use k8s_openapi::api::core::v1::Container;
+use convene_pod::Agent;
 use k8s_openapi::jiff::Timestamp;
 use std::net::{IpAddr, SocketAddr};
 
@@ -79,10 +78,12 @@ impl Inspector {
                 pod: &pod,
                 container: &container.name,
             };
+            let own_pod = server.pod.clone();
+            let manifest = &objects.agent_in(own_pod.as_ref());
             session = self
-                .query_container(&shell, server, container, session)
+                .query_container(&shell, server, manifest, session)
                 .await;
-            self.query_convene(server, container).await;
+            self.query_convene(server, manifest).await;
             record_name_id_and_address(server);
         }
         server.log = match server.state {
@@ -115,22 +116,23 @@ impl Inspector {
         &self,
         shell: &Shell<'_>,
         server: &mut Server,
-        container: &Container,
+        manifest: &Agent<'_>,
         mut session: PodSession,
     ) -> PodSession {
         let mut shell_error = None;
         if session.started.is_none() || session.started != server.started {
             session = PodSession::default();
+            session.settings = Settings::from_manifest(manifest);
             match shell.settings().await {
                 Ok((settings, agent_pid)) => {
-                    session.settings = settings;
+                    if let Some(mut settings) = settings {
+                        settings.data_dir = settings.data_dir.or(session.settings.data_dir);
+                        session.settings = settings;
+                    }
                     session.is_pid_1 = agent_pid.as_deref() == Some("1");
                     server.lacks_agent = agent_pid.is_none();
                 }
-                Err(error) => {
-                    (session.settings, shell_error) =
-                        (settings_from_manifest(container), Some(error))
-                }
+                Err(error) => shell_error = Some(error),
             }
             session.api_identity = shell.identity(session.settings.api_tls.as_ref()).await;
         }
@@ -141,10 +143,10 @@ impl Inspector {
             async {
                 match shell_error {
                     Some(error) => Err(error),
-                    None => shell.disk(&server.settings, container).await,
+                    None => shell.disk(&server.settings, &manifest.convene()).await,
                 }
             },
-            self.query_agent(shell, server, container, &mut session),
+            self.query_agent(shell, server, manifest, &mut session),
         );
         // After a failure, leave `started` empty, so that the next query rebuilds the cache.
         session.started = if agent.is_ok() && has_shell {
@@ -162,7 +164,7 @@ impl Inspector {
         &self,
         shell: &Shell<'_>,
         server: &Server,
-        container: &Container,
+        manifest: &Agent<'_>,
         session: &mut PodSession,
     ) -> Result<AgentState, String> {
         if server.lacks_agent {
@@ -185,7 +187,7 @@ impl Inspector {
         .await;
         // If Consul's API is bound to loopback, convene's probe port still proxies the leader and
         // peers endpoints, so try that port second.
-        let probe_port = probe_port(container).map(|port| (false, port));
+        let probe_port = probe_port(manifest).map(|port| (false, port));
         for (is_tls, port) in [(is_tls, settings.api_port)].into_iter().chain(probe_port) {
             let route = Route::Proxy(self.kube.clone().into());
             let api = AgentClient::new(route, is_tls, &server.name, port);
@@ -234,8 +236,8 @@ impl Inspector {
 
     /// Reads convene's metrics and, if the server is not ready, the response of its readiness
     /// probe.
-    async fn query_convene(&self, server: &mut Server, container: &Container) {
-        let Some(port) = probe_port(container) else {
+    async fn query_convene(&self, server: &mut Server, manifest: &Agent<'_>) {
+        let Some(port) = probe_port(manifest) else {
             return;
         };
         let target = format!("{}:{port}", server.name);
@@ -333,37 +335,11 @@ fn record_name_id_and_address(server: &mut Server) {
     }
 }
 
-/// Infers the config from the container's flags and named ports, for when `kubectl exec` fails.
-fn settings_from_manifest(container: &Container) -> Settings {
-    let command = joined_command(container);
-    let mut settings = Settings::read(command.split_whitespace(), []);
-    // Discard the node name, because in a manifest it may be an unexpanded variable.
-    settings.node_name = None;
-    match (
-        named_port(container, "http"),
-        named_port(container, "https"),
-    ) {
-        (Some(port), _) => settings.api_port = port,
-        (None, Some(port)) => (settings.api_port, settings.api_tls) = (port, Some(Tls::default())),
-        (None, None) => {}
+/// Returns the port on which convene serves its probes. The named port covers a value that the
+/// manifest does not show.
+fn probe_port(manifest: &Agent) -> Option<u16> {
+    match manifest.convene().probe_port.get() {
+        Some(address) => Some(address.port),
+        None => manifest.named_port("convene"),
     }
-    settings.server_port = named_port(container, "server").unwrap_or(settings.server_port);
-    settings
-}
-
-fn named_port(container: &Container, name: &str) -> Option<u16> {
-    let mut ports = container.ports.iter().flatten();
-    let port = ports.find(|port| port.name.as_deref() == Some(name))?;
-    port.container_port.try_into().ok()
-}
-
-/// Returns the port on which convene serves its probes. Falls back to `CONVENE_PROBE_PORT`,
-/// because earlier versions of `convene inject` declare no container port. That variable may have
-/// an address before the port.
-fn probe_port(container: &Container) -> Option<u16> {
-    named_port(container, "convene").or_else(|| {
-        let mut variables = container.env.iter().flatten();
-        let variable = variables.find(|variable| variable.name == "CONVENE_PROBE_PORT")?;
-        variable.value.as_ref()?.rsplit(':').next()?.parse().ok()
-    })
 }

@@ -84,7 +84,7 @@ pub(super) fn selector_warning(servers: &Servers) -> Option<String> {
             !is_added && !term.contains(['$', '!']) && labels.get(key).is_none_or(|it| it != value)
         })
     };
-    let selectors: Vec<String> = (servers.agent.option("discover").iter())
+    let selectors: Vec<String> = (servers.agent.convene().discover.iter())
         .map(|source| match source.parse() {
             Ok(Source::Pods(selector)) if selector.labels.split(',').any(contradicts) => {
                 Some(selector.labels)
@@ -176,19 +176,10 @@ pub(super) fn uncovered_replicas_warning(servers: &Servers) -> Option<String> {
 /// Warns about a `--grace-period` that differs from `terminationGracePeriodSeconds`. The flag
 /// overrides `CONVENE_GRACE_PERIOD`, which `inject` sets to the correct value.
 pub(super) fn stale_grace_period_flag_warning(servers: &Servers) -> Option<String> {
-    let command = if servers.agent.form.exits_before_agent() {
-        &servers.agent.pre_stop()
-    } else {
-        &servers.agent.command
-    };
-    let value = command.option("grace-period").pop()?;
-    let seconds = humantime::parse_duration(value)
-        .map(|duration| duration.as_secs())
-        .or_else(|_| value.parse())
-        .ok()?;
+    let seconds = servers.agent.convene().grace_period.get()?.as_secs();
     (seconds != servers.grace_period_s()).then(|| {
         format!(
-            "--grace-period={value} differs from terminationGracePeriodSeconds, which is {}: \
+            "--grace-period={seconds}s differs from terminationGracePeriodSeconds, which is {}: \
              remove the flag",
             servers.grace_period_s()
         )

@@ -3,7 +3,6 @@
 use crate::read::Servers;
 use crate::read::placement::{CONVENE, Placement};
 use crate::values::{command_line, items};
-use convene_pod::volumes::{locate, mounts};
 use serde_json::{Value, json};
 use std::path::Path;
 
@@ -31,7 +30,7 @@ impl Binary {
             .find(|mount| mount["mountPath"].as_str().map(Path::new) == Some(MOUNT_PATH.as_ref()));
         let uses_volume = path == CONVENE && mount.is_none_or(|it| it["name"] == BINARY_VOLUME);
         let generated_one_installs = generates_init_container
-            && (servers.agent.init().is_none() || !servers.agent.option("install").is_empty());
+            && (servers.agent.init().is_none() || servers.agent.convene().has_install);
         let is_filled = generated_one_installs
             || items(&servers.pod()["initContainers"]).any(|it| fills_volume(servers, it));
         Self {
@@ -46,24 +45,10 @@ impl Binary {
 
 /// Returns the path of convene in the agent's container, preferring one that the user chose.
 pub fn binary_path(servers: &Servers) -> String {
-    if !already_uses_convene(servers) {
-        return CONVENE.to_owned();
+    match servers.agent.convene().path {
+        Some(path) if already_uses_convene(servers) => path,
+        _ => CONVENE.to_owned(),
     }
-    let container = servers.container();
-    [
-        (container, "run"),
-        (&container["lifecycle"]["preStop"]["exec"], "leave"),
-        (&container["readinessProbe"]["exec"], "check"),
-    ]
-    .into_iter()
-    .filter_map(|(action, subcommand)| {
-        command_line(action)
-            .convene_path(subcommand)
-            .map(str::to_owned)
-    })
-    .find(|path| !path.contains('$'))
-    .or_else(|| path_installed_by_init(servers))
-    .unwrap_or_else(|| CONVENE.to_owned())
 }
 
 /// Whether the manifest already starts the agent through convene.
@@ -74,32 +59,11 @@ fn already_uses_convene(servers: &Servers) -> bool {
     )
 }
 
-/// Returns the path, in the agent's container, of the binary that `convene init --install`
-/// copies.
-fn path_installed_by_init(servers: &Servers) -> Option<String> {
-    let directory = servers.agent.option("install").pop()?;
-    let (volume, path) = locate(servers.agent.init()?.container, Path::new(&directory))?;
-    let mount = mounts(servers.agent.container)
-        .iter()
-        .find(|mount| mount.name == volume)?;
-    let path = path
-        .strip_prefix(mount.sub_path.as_deref().unwrap_or_default())
-        .ok()?;
-    Some(
-        Path::new(&mount.mount_path)
-            .join(path)
-            .join("convene")
-            .display()
-            .to_string(),
-    )
-}
-
 /// Whether an init container copies convene into the volume.
 fn fills_volume(servers: &Servers, container: &Value) -> bool {
     // `convene init` copies the binary only with `--install`. Any other container that mounts
     // the volume is assumed to copy the binary.
-    let installs =
-        !command_line(container).runs_init() || !servers.agent.option("install").is_empty();
+    let installs = !command_line(container).runs_init() || servers.agent.convene().has_install;
     installs && items(&container["volumeMounts"]).any(|mount| mount["name"] == BINARY_VOLUME)
 }
 

@@ -10,12 +10,11 @@ use crate::read::config::{
 use crate::read::placement::Placement;
 use crate::read::rbac::custom_account;
 use crate::values::{is_superset, items, name, uses_entrypoint};
+use convene_consul::config::SERF_PORT;
 use convene_pod::Image;
 use convene_report::quoted;
 use serde_json::Value;
 
-/// The LAN gossip port, which an agent connects to in order to join.
-const GOSSIP_PORT: u16 = 8301;
 /// Registries whose images rarely need a pull secret.
 const PUBLIC_REGISTRIES: [&str; 7] = [
     "docker.io",
@@ -128,7 +127,7 @@ fn external_agents_warning(servers: &Servers) -> Option<String> {
         .iter()
         .find(|object| exposes_gossip(object) && is_superset(labels, &object["spec"]["selector"]));
     let reason = match exposing_service {
-        Some(service) => format!("the Service {} exposes port {GOSSIP_PORT}", name(service)),
+        Some(service) => format!("the Service {} exposes port {SERF_PORT}", name(service)),
         None if uses_cloud_auto_join(servers) => "retry_join uses cloud auto-join".to_owned(),
         None => return None,
     };
@@ -194,5 +193,5 @@ fn exposes_gossip(object: &Value) -> bool {
     let mut ports = spec["ports"].as_array().into_iter().flatten();
     object["kind"] == "Service"
         && (spec["type"] == "LoadBalancer" || spec["type"] == "NodePort")
-        && ports.any(|port| port["port"] == GOSSIP_PORT || port["targetPort"] == GOSSIP_PORT)
+        && ports.any(|port| port["port"] == SERF_PORT || port["targetPort"] == SERF_PORT)
 }

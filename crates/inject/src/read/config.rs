@@ -5,6 +5,7 @@ use super::Servers;
 use crate::values::{items, references};
 use convene_consul::config::entrypoint::LOCAL_CONFIG;
 use convene_consul::config::{AgentConfig, Format};
+use convene_pod::values::ProbePort;
 use convene_pod::volumes::mounts;
 use convene_pod::{Agent, Form};
 use serde_json::json;
@@ -42,15 +43,17 @@ pub fn wan_join(agent: &Agent) -> WanJoin {
 /// Returns the port of convene's HTTP probes in this `form`. `None` if the kubelet and the peers
 /// cannot reach it, because convene either exits before the agent starts or listens on loopback.
 pub fn probe_port(agent: &Agent, form: Form) -> Option<u16> {
-    let setting = agent.option("probe-port").pop().unwrap_or_default();
-    let (address, port) = setting.rsplit_once(':').unwrap_or(("", &setting));
-    let is_loopback = address.starts_with("127.") || address == "[::1]";
-    (!form.exits_before_agent() && !is_loopback).then(|| port.parse().unwrap_or(DEFAULT_PROBE_PORT))
+    match agent.convene().probe_port.get() {
+        _ if form.exits_before_agent() => None,
+        Some(ProbePort { ip: Some(ip), .. }) if ip.is_loopback() => None,
+        Some(ProbePort { port, .. }) => Some(port),
+        None => Some(DEFAULT_PROBE_PORT),
+    }
 }
 
 /// Returns every text that may tell Consul or convene where to find other agents.
 pub fn discovery_texts(servers: &Servers) -> Vec<String> {
-    let mut texts = servers.agent.option("discover");
+    let mut texts = servers.agent.convene().discover;
     for agent in servers.agent.init().iter().chain([&servers.agent]) {
         texts.extend(agent.config.joins().into_iter().map(str::to_owned));
         texts.extend(agent.config.get("retry_join_wan").map(ToString::to_string));

@@ -19,6 +19,7 @@ mod options;
 mod other_workloads;
 mod output;
 mod ports;
+mod reader;
 mod scripts;
 mod secrets;
 mod size;

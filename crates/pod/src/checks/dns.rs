@@ -14,7 +14,7 @@ const LOOKUP_PROGRAMS: [&str; 9] = [
 /// is then only the fallback during an API outage. Without `--discover`, convene always uses the
 /// StatefulSet in addition to the agent's join addresses.
 pub fn discovers_by_api(agent: &Agent) -> bool {
-    let sources = agent.option("discover");
+    let sources = agent.convene().discover;
     let names_api = sources
         .iter()
         .any(|source| matches!(source.parse(), Ok(Source::StatefulSet | Source::Pods(_))));

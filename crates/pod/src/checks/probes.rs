@@ -1,7 +1,7 @@
 //! Checks the probes of the agent's container.
 
 use super::Mistake;
-use crate::agent::{Agent, Form};
+use crate::agent::{Agent, Form, Setting};
 use k8s_openapi::api::core::v1::{Container, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
@@ -77,14 +77,12 @@ pub fn probe_port(agent: &Agent) -> Option<Mistake> {
     let IntOrString::Int(port) = port else {
         return None;
     };
-    let problem = match agent.option("probe-port").pop() {
-        // The value may be `ADDRESS:PORT`.
-        Some(value) => {
-            let configured: i32 = value.rsplit(':').next()?.parse().ok()?;
-            (configured != *port).then(|| format!("--probe-port is {configured}"))?
+    let problem = match agent.convene().probe_port {
+        Setting::Is(configured) if i32::from(configured.port) != *port => {
+            format!("--probe-port is {}", configured.port)
         }
-        None if agent.has_hidden_variables() => return None,
-        None => "--probe-port is not set".to_owned(),
+        Setting::Unset if !agent.has_hidden_variables() => "--probe-port is not set".to_owned(),
+        _ => return None,
     };
     Some(Mistake::new(
         "ProbePort",

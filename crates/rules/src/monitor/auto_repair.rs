@@ -1,7 +1,7 @@
 //! The auto-repair switch, and the actions that it disables. Auto-repair covers the disruptive
 //! actions that convene takes on its own, such as restarting an agent or transferring leadership.
 
-use convene_kubernetes::auto_repair::parse;
+use convene_pod::values;
 use std::fmt;
 
 /// An action that convene takes only while auto-repair is enabled.
@@ -49,7 +49,7 @@ impl AutoRepair {
     pub fn is_enabled(&self) -> bool {
         self.annotation
             .as_deref()
-            .and_then(|value| parse(value).ok())
+            .and_then(|value| values::boolean(value).ok())
             .unwrap_or(self.enabled_by_flag)
     }
 

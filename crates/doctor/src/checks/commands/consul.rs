@@ -141,7 +141,7 @@ pub fn deregister(view: &View, node_name: &str) -> String {
 pub fn save_snapshot(view: &View, server: &str) -> String {
     let (file, container) = (format!("{server}.snap"), &view.objects.container.name);
     format!(
-        "{} &&\n{}",
+        "{} &&\n{} && gzip -t <{file}",
         exec_consul(
             view,
             server,
@@ -196,7 +196,7 @@ pub fn recreate_server_token(view: &View) -> String {
 /// Renames a server's keyring files. Its next start creates new ones from the configured key.
 pub fn move_keyring_aside(view: &View, server: &Server) -> String {
     let script = r#"for file in "$0"/serf/*.keyring; do mv "$file" "$file.old"; done"#;
-    let data_dir = quoted(&server.settings.data_dir);
+    let data_dir = quoted(server.settings.data_path());
     exec(view, &server.name, &format!("sh -ec '{script}' {data_dir}"))
 }
 
