@@ -1,16 +1,19 @@
 //! Sets Pod conditions, which requires permission to patch `pods/status`.
 
+use crate::request::Call;
 use crate::{Error, Kube};
 use k8s_openapi::api::authorization::v1::{
     ResourceAttributes, SelfSubjectAccessReview, SelfSubjectAccessReviewSpec,
 };
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt;
 use kube::api::{Patch, PatchParams, PostParams};
-use kube::{Api, ResourceExt};
+use kube::core::request::Error::SerializeBody;
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
-/// The `target` that access reviews pass to `request_to`. After a request times out, further
+/// The [`Call::target`] of access reviews. After a request times out, further
 /// requests with the same target get a much shorter timeout. Access reviews have their own target,
 /// so that a slow authorizer does not shorten the timeout of all other API requests.
 const AUTHORIZER: &str = "authorizer";
@@ -33,12 +36,14 @@ impl Kube {
             },
             ..SelfSubjectAccessReview::default()
         };
-        let (api, params) = (Api::all(self.client.clone()), PostParams::default());
-        let result = self
-            .request_to::<SelfSubjectAccessReview, _, _>(AUTHORIZER, "create", pod, || {
-                api.create(&params, &review)
+        let body = serde_json::to_vec(&review).map_err(SerializeBody);
+        let call = Call {
+            target: AUTHORIZER,
+            ..Call::new::<SelfSubjectAccessReview>("create", pod, None, |api| {
+                api.create(&PostParams::default(), body?)
             })
-            .await?;
+        };
+        let result: SelfSubjectAccessReview = call.parse(&self.send(&call).await?)?;
         Ok(result.status.is_some_and(|status| status.allowed))
     }
 
@@ -48,12 +53,9 @@ impl Kube {
             "metadata": {"uid": pod.uid()},
             "status": {"conditions": [condition(type_, "True", reason)]},
         });
-        let (name, params) = (pod.name_any(), PatchParams::default());
-        let patch = Patch::Strategic(&change);
-        let api = Api::<Pod>::namespaced(self.client.clone(), &pod.namespace().unwrap_or_default());
-        self.request::<Pod, _, _>("patch", &name, || api.patch_status(&name, &params, &patch))
-            .await
-            .map(drop)
+        let name = pod.name_any();
+        let call = status_patch(&pod.namespace().unwrap_or_default(), &name, &change);
+        call.parse::<IgnoredAny>(&self.send(&call).await?).map(drop)
     }
 
     /// Sets a Pod's `Ready` condition to False. Fails if the Pod has changed since it was read.
@@ -62,14 +64,22 @@ impl Kube {
             "metadata": {"uid": pod.uid(), "resourceVersion": pod.resource_version()},
             "status": {"conditions": [condition("Ready", "False", reason)]},
         });
-        let (name, params) = (&pod.name_any(), &PatchParams::default());
-        let patch = &Patch::Strategic(&change);
-        self.namespaced_request("patch", name, |api: Api<Pod>| async move {
-            api.patch_status(name, params, patch).await
-        })
-        .await
-        .map(drop)
+        let name = pod.name_any();
+        let call = status_patch(&self.namespace, &name, &change);
+        call.parse::<IgnoredAny>(&self.send_and_confirm_denial(&call).await?)
+            .map(drop)
     }
+}
+
+fn status_patch<'a>(namespace: &str, name: &'a str, change: &Value) -> Call<'a> {
+    Call::new::<Pod>("patch", name, Some(namespace), |api| {
+        api.patch_subresource(
+            "status",
+            name,
+            &PatchParams::default(),
+            &Patch::Strategic(change),
+        )
+    })
 }
 
 fn condition(type_: &str, status: &str, reason: &str) -> Value {

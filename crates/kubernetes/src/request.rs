@@ -4,13 +4,20 @@ use super::RequestError;
 use crate::{Error, Kube, TIMEOUT};
 use convene_report::error_chain;
 use convene_report::metrics::METRICS;
-use hyper::StatusCode;
+use hyper::{Request, StatusCode};
+use k8s_openapi::api::core::v1::Pod;
 use kube::Resource;
+use kube::core::request::Error::BuildRequest;
+use serde::de::DeserializeOwned;
+use std::borrow::Cow;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
 /// The target name of the API server itself, as opposed to a Pod behind its proxy.
 pub(super) const API_SERVER: &str = "";
+/// For this long after the client is created, a 403 on `/readyz` is treated as a sign that the API
+/// server is still starting.
+const API_STARTUP_PERIOD: Duration = Duration::from_secs(60);
 /// The status codes of an API server that is overloaded or restarting.
 const RETRYABLE_CODES: [u16; 3] = [429, 503, 504];
 /// The shortened timeout for a target whose last request timed out. Without it, each request in a
@@ -41,35 +48,121 @@ pub(super) enum Retry {
     Interactive,
 }
 
-impl Kube {
-    /// Sends a request to the API server, with a timeout.
-    pub(super) async fn request<
-        K: Resource<DynamicType = ()>,
-        T,
-        F: Future<Output = kube::Result<T>>,
-    >(
-        &self,
+/// A request, and how its errors describe it. It has no type parameters, so the code that sends it
+/// is compiled only once.
+pub(super) struct Call<'a> {
+    /// The component that must respond: the API server, its authorizer, or a Pod behind its proxy.
+    /// Timeouts are tracked per target.
+    pub target: &'a str,
+    pub verb: &'static str,
+    pub kind: Cow<'static, str>,
+    pub name: &'a str,
+    /// Whether "not found" is an expected response, which yields [`Error::Missing`].
+    pub may_be_missing: bool,
+    pub request: BuildResult,
+}
+
+type BuildResult = Result<Request<Vec<u8>>, kube::core::request::Error>;
+
+impl<'a> Call<'a> {
+    /// Builds a request for the objects of kind `K` in a namespace, or in the whole cluster.
+    pub fn new<K: Resource<DynamicType = ()>>(
         verb: &'static str,
-        name: &str,
-        call: impl Fn() -> F,
-    ) -> Result<T, Error> {
-        self.request_to::<K, T, F>(API_SERVER, verb, name, call)
-            .await
+        name: &'a str,
+        namespace: Option<&str>,
+        build: impl FnOnce(kube::core::Request) -> BuildResult,
+    ) -> Self {
+        Self {
+            target: API_SERVER,
+            verb,
+            kind: K::kind(&()),
+            name,
+            may_be_missing: false,
+            request: build(kube::core::Request::new(K::url_path(&(), namespace))),
+        }
     }
 
-    /// Sends a request with a timeout. Timeouts are tracked per `target`, which names the component
-    /// that must respond: the API server, its authorizer, or a Pod behind its proxy.
-    pub(super) async fn request_to<
-        K: Resource<DynamicType = ()>,
-        T,
-        F: Future<Output = kube::Result<T>>,
-    >(
+    /// Parses the response. The error omits serde's message, which can quote a Secret's value.
+    pub fn parse<T: DeserializeOwned>(&self, response: &str) -> Result<T, Error> {
+        serde_json::from_str(response).map_err(|error| {
+            self.failure(format!(
+                "the response is invalid at line {}, column {}",
+                error.line(),
+                error.column()
+            ))
+        })
+    }
+
+    /// Counts and returns a failure that has no HTTP status.
+    pub fn failure(&self, message: String) -> Error {
+        METRICS.kubernetes_failures.inc();
+        Error::Failed(self.error(None, message))
+    }
+
+    fn error(&self, status: Option<u16>, message: String) -> RequestError {
+        RequestError {
+            verb: self.verb,
+            kind: self.kind.to_string(),
+            name: self.name.to_owned(),
+            status,
+            message,
+        }
+    }
+}
+
+impl Kube {
+    /// Like [`Self::send`]. An API server that is starting denies everything until it has
+    /// loaded its RBAC rules (<https://github.com/kubernetes/kubernetes/issues/121635>). After a
+    /// 403, this therefore checks whether the server has started. If so, it retries once, and
+    /// reports a second 403 as [`Error::Forbidden`]. If not, it returns [`Error::Failed`].
+    pub(super) async fn send_and_confirm_denial(&self, call: &Call<'_>) -> Result<String, Error> {
+        match self.send(call).await {
+            Err(Error::Forbidden(_)) if self.api_server_has_started().await => {
+                self.send(call).await
+            }
+            Err(Error::Forbidden(mut request_error)) => {
+                request_error.message += "; the API server is starting";
+                Err(Error::Failed(request_error))
+            }
+            result => result,
+        }
+    }
+
+    /// Whether the API server has finished starting. Until then it denies even `/readyz`, which
+    /// every ServiceAccount may read by default. A denial after [`API_STARTUP_PERIOD`] is assumed
+    /// to be the cluster's policy instead.
+    async fn api_server_has_started(&self) -> bool {
+        match self.get_text(API_SERVER, "/readyz", "/readyz").await {
+            Err(Error::Forbidden(_)) => self.created_at.elapsed() >= API_STARTUP_PERIOD,
+            result => result.is_ok(),
+        }
+    }
+
+    /// Sends a GET request to `url` and returns the body. `target` is [`API_SERVER`] or the name of
+    /// the proxied Pod. `name` identifies the request in errors.
+    pub(super) async fn get_text(
         &self,
         target: &str,
-        verb: &'static str,
         name: &str,
-        call: impl Fn() -> F,
-    ) -> Result<T, Error> {
+        url: &str,
+    ) -> Result<String, Error> {
+        let request = Request::get(url).body(Vec::new()).map_err(BuildRequest);
+        let call = Call {
+            target,
+            ..Call::new::<Pod>("get", name, None, |_| request)
+        };
+        self.send(&call).await
+    }
+
+    /// Sends a request with a timeout, and returns the response body.
+    pub(super) async fn send(&self, call: &Call<'_>) -> Result<String, Error> {
+        let Call {
+            target, verb, name, ..
+        } = *call;
+        let request = call
+            .request
+            .as_ref()
+            .map_err(|error| call.failure(error_chain(error)))?;
         let (mut time_limit, is_unresponsive) = self.timeout_for(target);
         let retry_until = Instant::now() + time_limit;
         if WRITE_VERBS.contains(&verb) && !is_unresponsive {
@@ -77,7 +170,7 @@ impl Kube {
         }
         let mut retry_budget = RETRY_AFTER_BUDGET;
         let result = loop {
-            let result = timeout(time_limit, self.with_backoff(retry_until, &call)).await;
+            let result = timeout(time_limit, self.with_backoff(retry_until, request)).await;
             let delay = match &result {
                 Ok(Err(error)) if self.retry == Retry::Interactive => retry_after(error),
                 _ => None,
@@ -103,15 +196,14 @@ impl Kube {
             Ok(Err(kube::Error::Api(status))) => Some(status.code),
             _ => None,
         };
-        let request_error = |message| RequestError {
-            status: code,
-            verb,
-            kind: K::kind(&()).into_owned(),
-            name: name.to_owned(),
-            message,
-        };
+        let request_error = |message| call.error(code, message);
         let error = match result {
-            Ok(Ok(result)) => return Ok(result),
+            Ok(Ok(body)) => return Ok(body),
+            Ok(Err(kube::Error::Api(status))) if call.may_be_missing && status.is_not_found() => {
+                return Err(Error::Missing {
+                    name: name.to_owned(),
+                });
+            }
             Ok(Err(kube::Error::Api(status))) => {
                 let mut causes = status.details.iter().flat_map(|details| &details.causes);
                 if causes.any(|cause| cause.reason == "NamespaceTerminating") {
@@ -177,14 +269,14 @@ impl Kube {
 
     /// Retries while the API server is overloaded or restarting. Stops before `until`, so that the
     /// caller gets the last error instead of a timeout.
-    async fn with_backoff<T, F: Future<Output = kube::Result<T>>>(
+    async fn with_backoff(
         &self,
         until: Instant,
-        call: impl Fn() -> F,
-    ) -> kube::Result<T> {
+        request: &Request<Vec<u8>>,
+    ) -> kube::Result<String> {
         let mut backoff = INITIAL_BACKOFF;
         loop {
-            let result = call().await;
+            let result = self.client.request_text(request.clone()).await;
             match &result {
                 Err(kube::Error::Api(status))
                     if self.retry == Retry::Backoff

@@ -1,6 +1,7 @@
 use super::*;
 use crate::{Destination, transport};
-use k8s_openapi::api::core::v1::Pod;
+use futures_util::StreamExt;
+use k8s_openapi::api::core::v1::{Node, Secret};
 use kube::{Config, ResourceExt};
 use serde_json::json;
 use std::io::{BufRead, BufReader, Write};
@@ -200,6 +201,69 @@ async fn list_is_complete_or_fails() {
     assert_eq!(pods.await.unwrap()[0].name_any(), "b");
     let requests = format!("{:?}", mock.requests());
     assert!(requests.contains("limit=") && !requests.contains("resourceVersion"));
+}
+
+#[tokio::test]
+async fn not_found_means_no_such_object_only_for_a_namespaced_get() {
+    let kube = Mock::start(|_, _| response(404, "", "not found")).client(Retry::Never);
+    assert_eq!(kube.get::<Pod>("a").await.unwrap(), None);
+    let mut pod = Pod::default();
+    pod.metadata.name = Some("a".to_owned());
+    for (error, kind) in [
+        (kube.write(&pod).await.err(), "Pod"),
+        (kube.patch::<Secret>("a", &json!({})).await.err(), "Secret"),
+        (kube.list::<Pod>("", "").await.err(), "Pod"),
+        (kube.get_cluster_scoped::<Node>("a").await.err(), "Node"),
+    ] {
+        assert!(
+            matches!(&error, Some(Error::Failed(it)) if it.kind == kind),
+            "{error:?}"
+        );
+    }
+    pod.metadata.resource_version = Some("1".to_owned());
+    assert!(!kube.write(&pod).await.unwrap());
+
+    let kube = Mock::start(|_, _| response(404, "", r#"{"code": 404, "reason": "Gone"}"#))
+        .client(Retry::Never);
+    assert!(kube.get::<Pod>("a").await.is_err());
+}
+
+#[tokio::test]
+async fn forbidden_write_is_sent_once() {
+    let mock = Mock::start(|_, _| response(403, "", ""));
+    let result = mock.client(Retry::Backoff).write(&Pod::default()).await;
+    assert!(result.unwrap_err().is_forbidden());
+    assert_eq!(mock.requests().len(), 1);
+}
+
+#[tokio::test]
+async fn invalid_response_is_an_error_that_quotes_nothing() {
+    let kube = Mock::start(|_, _| response(200, "", r#"{"data": "c2VjcmV0""#)).client(Retry::Never);
+    let error = kube.get::<Secret>("a").await.unwrap_err();
+    assert!(!format!("{error:?}").contains("c2VjcmV0"), "{error}");
+    assert!(kube.write(&Secret::default()).await.is_err());
+}
+
+#[tokio::test]
+async fn watch_lists_the_pods_from_the_cache() {
+    let mock = Mock::start(|_, _| {
+        response(
+            200,
+            "",
+            r#"{"metadata": {"resourceVersion": "1"}, "items": []}"#,
+        )
+    });
+    // The first event precedes the list.
+    mock.client(Retry::Never)
+        .watch_pods("node")
+        .take(2)
+        .count()
+        .await;
+    let list = &mock.requests()[0];
+    assert!(
+        list.contains("resourceVersion=0") && !list.contains("limit="),
+        "{list}"
+    );
 }
 
 /// A name that shows which resolver is in use. convene's resolver maps every name below `localhost`
