@@ -18,6 +18,7 @@ pub use environment::{Environment, data_dir_of, is_on_volume};
 pub use resolve::Resolved;
 pub use started::StartedAgent;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use convene_consul::AgentClient;
 use convene_consul::config::AgentConfig;
 use convene_consul::config::source::{Selector, Source};
@@ -25,7 +26,6 @@ use convene_kubernetes::stateful_set::Ordinal;
 use convene_rules::start::{AdoptVolume, Identity};
 use convene_rules::volume::SavedDiscovery;
 use nix::sys::signal::Signal;
-use ring::digest::{SHA256, digest};
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use uuid::Uuid;

@@ -242,3 +242,13 @@ fn previous_pod_ip_is_never_queried() {
         assert_eq!(started(None, &state).consul.endpoint.to_string(), expected);
     }
 }
+
+/// Consul would reject a client that returns from an upgrade with another ID.
+#[test]
+fn derived_node_id_of_a_client_never_changes() {
+    let config = resolve("-node=node1", &pod("client")).config;
+    assert_eq!(
+        config.client_node_id("dc1").unwrap(),
+        "6a07307f-cdb0-db2c-6fbf-05efcc7235d1"
+    );
+}

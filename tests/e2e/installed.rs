@@ -22,7 +22,7 @@ fn release_archive_works_as_a_kubectl_plugin() {
         .env("ROOT", ROOT)
         .current_dir(&directory);
     // The script runs cargo. The environment variables that cargo sets for tests would trigger a
-    // rebuild of ring and all its dependents.
+    // rebuild of aws-lc-sys and all its dependents.
     for (name, _) in std::env::vars() {
         if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {
             bash.env_remove(name);

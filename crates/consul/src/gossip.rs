@@ -6,8 +6,10 @@
 #[cfg(test)]
 mod tests;
 
-use ring::aead::{AES_128_GCM, AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
-use ring::rand::{SecureRandom, SystemRandom};
+use aws_lc_rs::aead::{
+    AES_128_GCM, AES_192_GCM, AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey,
+};
+use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -38,7 +40,7 @@ const MAX_DEPTH: usize = 8;
 pub enum Error {
     #[error(transparent)]
     Connection(#[from] io::Error),
-    #[error("unsupported gossip key length: convene requires 16 or 32 bytes")]
+    #[error("a gossip key must have 16, 24 or 32 bytes")]
     UnusableKey,
     #[error("the agents have different gossip keys")]
     KeyMismatch,
@@ -230,10 +232,9 @@ impl Encryption {
     }
 }
 
-/// Returns the cipher for a key of 16 or 32 bytes. Consul also accepts 24-byte keys, but ring does
-/// not implement AES-192.
+/// Returns the cipher for a key of 16, 24 or 32 bytes.
 fn cipher(key: &[u8]) -> Option<LessSafeKey> {
-    [&AES_128_GCM, &AES_256_GCM]
+    [&AES_128_GCM, &AES_192_GCM, &AES_256_GCM]
         .into_iter()
         .find_map(|algorithm| UnboundKey::new(algorithm, key).ok())
         .map(LessSafeKey::new)

@@ -2,17 +2,12 @@
 
 use rustls::crypto::CryptoProvider;
 
-/// Returns the `ring` provider, which builds without C++ or cmake.
-#[expect(
-    deprecated,
-    reason = "rustls deprecates this provider because it lacks post-quantum key exchange, which is \
-              not needed within a cluster"
-)]
+/// Returns the aws-lc provider. Unlike ring, it supports P-521 and ECDSA with SHA-512, as Go does.
 pub fn provider() -> CryptoProvider {
-    rustls::crypto::ring::default_provider()
+    rustls::crypto::aws_lc_rs::default_provider()
 }
 
-/// Installs `ring` as the process-wide default provider. Idempotent.
+/// Installs [`provider`] as the process-wide default. Idempotent.
 pub fn install_provider() {
     let _ = provider().install_default();
 }

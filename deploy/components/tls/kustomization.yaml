@@ -9,7 +9,6 @@
 #     kubectl create secret tls consul-server-tls --cert=dc1-server-consul-0.pem --key=dc1-server-consul-0-key.pem
 #     kubectl create configmap consul-ca --from-file=ca.pem=consul-agent-ca.pem
 # To renew a certificate, delete the Secret first.
-# convene does not support P-521 keys. Use RSA, P-256, P-384 or Ed25519.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:

@@ -26,7 +26,8 @@ fn common_ca_key_types_can_sign() {
         ("ecparam -name prime256v1 -genkey -out KEY", true),
         ("ecparam -name secp384r1 -genkey -noout -out KEY", true),
         ("genpkey -algorithm ed25519 -out KEY", true),
-        ("ecparam -name secp521r1 -genkey -noout -out KEY", false),
+        ("ecparam -name secp521r1 -genkey -noout -out KEY", true),
+        ("ecparam -name secp224r1 -genkey -noout -out KEY", false),
     ] {
         openssl(key);
         openssl(

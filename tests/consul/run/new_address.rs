@@ -195,6 +195,20 @@ fn suspect_server_moves_with_gossip_encryption_and_during_key_rotation() {
 
 #[test]
 #[ignore = "needs consul"]
+fn suspect_server_moves_with_a_24_byte_gossip_key() {
+    let flags = [STAYS_SUSPECT, "-encrypt=AwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMD"];
+    let (launcher, mut servers) = ClusterLauncher::new(consul_binary(), &flags);
+    launcher.form(&mut servers);
+    let [first, second, moving] = &mut servers;
+    until_suspect([first, second], moving, LocalServer::kill);
+    moving.ip = new_ip();
+    launcher.run(moving);
+    until_accepted(first, moving);
+    assert_eq!(old_address_reasons(moving), ["OldAddressLeft"]);
+}
+
+#[test]
+#[ignore = "needs consul"]
 fn two_failed_servers_move_with_init_and_with_exec() {
     let consul = consul_binary();
     let (launcher, mut servers) = ClusterLauncher::new(consul, &[]);

@@ -198,7 +198,7 @@ fn applies_agent_encryption_policy_to_responses() {
 
 #[test]
 fn unsupported_key_does_not_fall_back_to_plaintext() {
-    let sealed = encryption_with_keys(&[&[1; 24]]).seal(vec![PUSH_PULL]);
+    let sealed = encryption_with_keys(&[&[1; 20]]).seal(vec![PUSH_PULL]);
     assert!(matches!(sealed, Err(Error::UnusableKey)));
 }
 

@@ -2,10 +2,10 @@
 //! that convene manages when their files change.
 
 use super::tokens::{Tokens, secret_name};
+use aws_lc_rs::digest::{SHA256, digest};
 use convene_consul::http::acl::{AclPolicy, Grant};
 use convene_consul::{AgentClient, Error, is_uuid};
 use convene_report::Reason;
-use ring::digest::{SHA256, digest};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::{fs, io};

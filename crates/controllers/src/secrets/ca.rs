@@ -18,7 +18,6 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use uuid::Uuid;
 use x509_parser::extensions::ParsedExtension;
 use x509_parser::parse_x509_certificate;
-use yasna::models::ObjectIdentifier;
 use yasna::{ASN1Error, ASN1Result};
 
 const DAY: Duration = Duration::from_hours(24);
@@ -27,19 +26,13 @@ const CERTIFICATE_VALIDITY: Duration = DAY.saturating_mul(365);
 /// How far `notBefore` is backdated, to tolerate clock skew between nodes.
 const CLOCK_SKEW_TOLERANCE: Duration = Duration::from_mins(10);
 
-/// The ASN.1 object identifiers of the key algorithms and curves.
-const RSA: &[u64] = &[1, 2, 840, 113549, 1, 1, 1];
-const EC_PUBLIC_KEY: &[u64] = &[1, 2, 840, 10045, 2, 1];
-const P256: &[u64] = &[1, 2, 840, 10045, 3, 1, 7];
-const P384: &[u64] = &[1, 3, 132, 0, 34];
-
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("could not parse the certificate")]
     Certificate,
     #[error(
-        "could not parse the private key. It must be an unencrypted RSA (2048 to 4096 bits), \
-         P-256, P-384 or Ed25519 key"
+        "could not parse the private key. It must be an unencrypted RSA (2048 to 8192 bits), \
+         P-256, P-384, P-521 or Ed25519 key"
     )]
     Key,
     #[error("could not create a certificate")]
@@ -201,42 +194,10 @@ fn to_pem(label: &str, content: &[u8]) -> String {
     pem::encode_config(&Pem::new(label, content), config)
 }
 
-/// Parses a private key. ring only supports PKCS#8, but Consul's CLI writes SEC1 and some tools
-/// write PKCS#1. Those two formats are converted to PKCS#8 by wrapping the key with its algorithm
-/// identifier. For SEC1, each supported curve is tried.
+/// Parses a private key in PKCS#8, SEC1 or PKCS#1 format.
 fn read_key(text: &str) -> Result<KeyPair, Error> {
     let key = PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|_| Error::Key)?;
-    let to_pkcs8 = |algorithm: &[u64], curve: Option<&[u64]>| {
-        yasna::construct_der(|writer| {
-            writer.write_sequence(|writer| {
-                writer.next().write_u8(0);
-                writer.next().write_sequence(|writer| {
-                    writer
-                        .next()
-                        .write_oid(&ObjectIdentifier::from_slice(algorithm));
-                    match curve {
-                        Some(curve) => {
-                            writer
-                                .next()
-                                .write_oid(&ObjectIdentifier::from_slice(curve));
-                        }
-                        None => writer.next().write_null(),
-                    }
-                });
-                writer.next().write_bytes(key.secret_der());
-            });
-        })
-    };
-    let candidates = match &key {
-        PrivateKeyDer::Sec1(_) => vec![
-            to_pkcs8(EC_PUBLIC_KEY, Some(P256)),
-            to_pkcs8(EC_PUBLIC_KEY, Some(P384)),
-        ],
-        PrivateKeyDer::Pkcs1(_) => vec![to_pkcs8(RSA, None)],
-        _ => vec![key.secret_der().to_vec()],
-    };
-    let mut parsed_keys = candidates.into_iter().map(KeyPair::try_from);
-    parsed_keys.find_map(Result::ok).ok_or(Error::Key)
+    KeyPair::try_from(&key).map_err(|_| Error::Key)
 }
 
 /// Splits a DER sequence into its encoded elements.

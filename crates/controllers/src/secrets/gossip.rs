@@ -2,9 +2,9 @@
 
 use super::Error;
 use super::objects::{ObjectData, ObjectStore};
+use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use convene_consul::config::{AgentConfig, Format};
 use k8s_openapi::ByteString;
-use ring::rand::{SecureRandom, SystemRandom};
 use serde_json::json;
 use std::io;
 
