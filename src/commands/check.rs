@@ -124,8 +124,9 @@ async fn is_log_stalled(local_agent: &LocalAgent, leader: SocketAddr, data: &Dat
         return false;
     }
     // Query only the leader first, so that an unresponsive follower cannot delay a healthy server.
-    let leader_status =
-        port::query_status(&local_agent.agent, leader, port::RESPONSE_TIMEOUT).await;
+    let leader_status = port::query_status(&local_agent.agent, leader, port::RESPONSE_TIMEOUT)
+        .await
+        .ok();
     let last_log = local_agent
         .server_status()
         .await

@@ -40,6 +40,7 @@ use crate::settings::{Config, Container};
 use crate::volume::{READ_LIMIT, START_NOW};
 use advertise::Advertised;
 use commit::{record_client_start, record_start};
+use convene_consul::rpc::diagnose_certificate;
 use convene_report::log::DecisionLog;
 use convene_report::{Failure, Reason};
 use convene_rules::cluster::marker::MarkerStatus;
@@ -114,6 +115,11 @@ async fn lock_data_dir(context: &Context) -> Result<Option<File>, Failure> {
 /// Runs the steps listed in the module docs.
 async fn prepare_server(context: &Context, lock: Option<File>) -> Result<Prepared, Failure> {
     context.add_to_service().await;
+    if let Some(tls) = &context.consul.rpc_tls
+        && let Some(problem) = diagnose_certificate(tls, &context.consul.rpc_server_name)
+    {
+        context.events.warn(problem.reason, &problem.message).await;
+    }
     warn_if_token_missing(context);
     gossip::warn_if_keyring_lacks_configured_key(context);
     warn_if_shutdown_is_bypassed(&context.config);

@@ -74,6 +74,9 @@ pub fn diagnose_discovery(
     {
         return None;
     }
+    if let Some(failure) = tls_failed(discovery) {
+        return Some(failure);
+    }
     // Count this server too.
     let has_address = |peer: &&Peer| !peer.addresses.is_empty();
     let found_count = 1 + discovery.peers.iter().filter(has_address).count();
@@ -247,6 +250,18 @@ fn no_server_found(config: &Config, discovery: &Discovery) -> Failure {
         peer.status
     );
     Failure::new(Reason::NoServerFound, message)
+}
+
+/// Reports a peer that fails the TLS handshake, which rules out discovery and the network.
+fn tls_failed(discovery: &Discovery) -> Option<Failure> {
+    let mut peers = discovery.peers.iter();
+    let peer = peers.find(|peer| matches!(peer.status, PeerStatus::TlsFailed(_)))?;
+    let message = format!(
+        "{} {}. Check the certificates and CA files of both servers, and look for \
+         CertificateUnusable in their logs",
+        peer.name, peer.status
+    );
+    Some(Failure::new(Reason::PeerUnreachable, message))
 }
 
 /// Reports peers that time out, unless another peer responds.

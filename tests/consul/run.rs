@@ -1,6 +1,7 @@
 //! Tests `convene run` with real agents.
 
 mod blocked_start;
+mod certificates;
 mod clients;
 mod cluster;
 mod configuration;

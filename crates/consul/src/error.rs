@@ -87,6 +87,12 @@ impl Error {
             if reason.contains("peer certificate") || reason.contains("received fatal alert"))
     }
 
+    /// Whether the TLS files or the handshake failed, which says nothing about the network or the
+    /// server's health.
+    pub fn is_tls_failure(&self) -> bool {
+        matches!(self, Self::Tls { .. } | Self::File { .. }) || self.is_certificate_rejected()
+    }
+
     /// Whether a join failed because the two agents' gossip keys differ, or only one has a key.
     pub fn is_gossip_key_mismatch(&self) -> bool {
         matches!(self, Self::Status { message, .. } if log::is_gossip_key_error(message))

@@ -7,6 +7,8 @@
 
 mod tls;
 
+pub use tls::diagnose_certificate;
+
 use crate::credentials::certificates::{CertificateCache, Certificates};
 use crate::credentials::{Secret, Tls, load_token};
 use crate::responses::{Leader, Peers, RaftConfiguration};
@@ -487,3 +489,6 @@ fn io_error(url: String, error: &std::io::Error) -> Error {
         },
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,6 +1,5 @@
 //! DNS and TLS for a static binary, which cannot rely on system libraries or a system trust store.
 
-#[cfg(feature = "certificate")]
 pub mod certificate;
 pub mod dns;
 pub mod tls;

@@ -364,8 +364,9 @@ reasons! {
     /// `CONSUL_HTTP_ADDR` is the address of another server's agent.
     /// To do: Remove this variable, or set it to the address of this Pod's agent.
     AgentNotLocal => Usage,
-    /// The TLS files are missing or invalid. convene falls back to the last certificate that
-    /// worked, or connects without one. To do: Fix the files before the agent restarts.
+    /// The TLS files are missing or invalid, or convene [does not
+    /// support](../limits.md#certificates) the certificate. It falls back to the last one that
+    /// worked, if any. To do: Fix the files or reissue the certificate before a server restarts.
     CertificateUnusable => Unavailable,
     /// The Kubernetes API is unavailable, or the Pod's ServiceAccount token is unusable. To do:
     /// Restore access to the API. A server that has data starts without it.

@@ -60,6 +60,8 @@ pub enum PeerStatus {
     NotRunning(String),
     /// The server did not respond, and may be part of a cluster. The text gives the error.
     Unknown(String),
+    /// Like `Unknown`, but the server is reachable and TLS has failed. The text gives the error.
+    TlsFailed(String),
     /// The server belongs to another cluster. The text gives the evidence.
     Foreign(String),
 }
@@ -258,7 +260,10 @@ impl Peer {
 impl PeerStatus {
     /// Whether the server may be running, and may be part of a cluster.
     pub fn is_unknown(&self) -> bool {
-        matches!(self, Self::MissedGreeting | Self::Unknown(_))
+        matches!(
+            self,
+            Self::MissedGreeting | Self::Unknown(_) | Self::TlsFailed(_)
+        )
     }
 
     /// The status as a single word, for output. All states without a running agent share one name.
@@ -267,7 +272,7 @@ impl PeerStatus {
             Self::InCluster(_) => "InCluster",
             Self::Uninitialized => "Uninitialized",
             Self::Empty | Self::Starting | Self::NotRunning(_) => "NotRunning",
-            Self::MissedGreeting | Self::Unknown(_) => "Unknown",
+            Self::MissedGreeting | Self::Unknown(_) | Self::TlsFailed(_) => "Unknown",
             Self::Foreign(_) => "Foreign",
         }
     }
@@ -294,6 +299,7 @@ impl fmt::Display for PeerStatus {
             }
             Self::Starting => f.write_str("is waiting for convene to start its agent"),
             Self::MissedGreeting => f.write_str("is starting"),
+            Self::TlsFailed(error) => write!(f, "could not be queried over TLS: {error}"),
             Self::NotRunning(reason) | Self::Unknown(reason) | Self::Foreign(reason) => {
                 f.write_str(reason)
             }

@@ -199,5 +199,5 @@ async fn reports_leader(agent: &AgentClient, server: &RaftServer) -> bool {
     };
     port::query_status(agent, address, port::RESPONSE_TIMEOUT)
         .await
-        .is_some_and(|report| report.leader.is_some())
+        .is_ok_and(|report| report.leader.is_some())
 }

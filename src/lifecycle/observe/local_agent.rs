@@ -56,7 +56,7 @@ impl LocalAgent {
     /// Queries the local server port.
     pub async fn server_status(&self) -> Option<ServerStatus> {
         for address in self.addresses_by_priority() {
-            if let Some(own_status) =
+            if let Ok(own_status) =
                 port::query_status(&self.agent, address, port::RESPONSE_TIMEOUT).await
             {
                 return Some(own_status);

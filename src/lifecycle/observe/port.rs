@@ -43,19 +43,21 @@ pub async fn any_accepts(servers: &ServerAddrs) -> bool {
         .contains(&true)
 }
 
-/// Queries a server's leader, Raft peers and log position. Returns `None` if the server is
-/// unreachable, or if its first response takes longer than `limit`.
+/// Queries a server's leader, Raft peers and log position. Fails if the server is unreachable,
+/// or if its first response takes longer than `limit`.
 pub async fn query_status(
     agent: &AgentClient,
     server: SocketAddr,
     limit: Duration,
-) -> Option<ServerStatus> {
+) -> Result<ServerStatus, Error> {
     let (mut connection, leader) = timeout(limit, connect_and_query_leader(agent, server))
         .await
-        .ok()?
-        .ok()?;
+        .map_err(|_| Error::Timeout {
+            url: server.to_string(),
+            waited: limit,
+        })??;
     let stats = connection.stats().await.unwrap_or_default();
-    Some(ServerStatus {
+    Ok(ServerStatus {
         leader,
         last_log: stats.last_log_position(),
         has_fresh_contact: stats.has_fresh_contact(),
@@ -79,7 +81,7 @@ pub async fn query_statuses(
     servers
         .iter()
         .zip(join_all(requests).await)
-        .filter_map(|(server, status)| Some((*server, status?)))
+        .filter_map(|(server, status)| Some((*server, status.ok()?)))
         .collect()
 }
 
@@ -98,8 +100,8 @@ async fn connect_and_query_leader(
 pub async fn is_agent_running(agent: &AgentClient, server: SocketAddr) -> bool {
     connect(server).await.is_ok()
         && match connect_and_query_leader(agent, server).await {
-            Ok(_) | Err(Error::Timeout { .. } | Error::File { .. } | Error::Tls { .. }) => true,
-            Err(error) => error.is_certificate_rejected(),
+            Ok(_) | Err(Error::Timeout { .. }) => true,
+            Err(error) => error.is_tls_failure(),
         }
 }
 

@@ -36,10 +36,7 @@ pub async fn query_peer(
         Err(Error::Refused { .. }) => {
             PeerStatus::NotRunning("is not listening on the server port".to_owned())
         }
-        // The local TLS files are unusable, which implies nothing about the peer.
-        Err(error @ (Error::Tls { .. } | Error::File { .. })) => {
-            PeerStatus::Unknown(format!("could not be queried: {error}"))
-        }
+        Err(error) if error.is_tls_failure() => PeerStatus::TlsFailed(error.to_string()),
         Err(error) => return diagnose_failure(config, address, serf_port, &error).await,
     };
     (status, None)

@@ -6,7 +6,7 @@ use crate::lifecycle::gossip::{encryption, exchange};
 use crate::lifecycle::observe::port::any_accepts;
 use convene_consul::gossip::{Encryption, GossipMember, MemberState};
 use convene_report::Reason;
-use convene_rules::discovery::{Peer, PeerStatus};
+use convene_rules::discovery::Peer;
 use convene_rules::start::StartFacts;
 use convene_rules::start::old_address::{GossipBlocker, GossipStep, MovedServer, decide};
 use futures_util::future::join_all;
@@ -116,14 +116,7 @@ impl<'a> Announcement<'a> {
                 .discovery
                 .peers
                 .iter()
-                .filter(|peer| {
-                    matches!(
-                        peer.status,
-                        PeerStatus::InCluster(_)
-                            | PeerStatus::MissedGreeting
-                            | PeerStatus::Unknown(_)
-                    )
-                })
+                .filter(|peer| peer.view().is_some() || peer.status.is_unknown())
                 .filter_map(|peer| Some((peer.gossip_address(serf_port)?, Vec::new())))
                 .collect(),
             announced: BTreeSet::new(),

@@ -1,11 +1,11 @@
-//! Checks for TLS certificates that are rejected or about to expire.
+//! Checks for TLS certificates that are rejected, unsupported or about to expire.
 
 use super::check::Finding;
 use super::commands;
 use super::log_search::{recent_log_line_where, repeated_log_line};
 use crate::cluster::{Server, View, names};
 use convene_consul::log::{LogPattern, sender_ip};
-use convene_network::certificate::CA_EXPIRY_WARNING;
+use convene_network::certificate::{CA_EXPIRY_WARNING, REISSUE_COMMAND, REISSUE_PRECAUTION};
 use convene_pod::volumes::mount_at;
 use k8s_openapi::jiff::SignedDuration;
 use std::collections::BTreeSet;
@@ -69,6 +69,35 @@ pub fn certificate_rejected(view: &View) -> Option<Finding> {
     Some(Finding::for_stateful_set(view, details.join("\n"), fix))
 }
 
+/// Applies to servers without convene too, so that users can reissue before they adopt it.
+pub fn certificate_unsupported(view: &View) -> Option<Finding> {
+    let (servers, details): (Vec<_>, Vec<_>) = view
+        .servers
+        .iter()
+        .filter_map(|server| {
+            let cause = server.disk.get()?.unsupported_certificate?;
+            Some((server, format!("{}: {cause}", server.name)))
+        })
+        .unzip();
+    servers.first()?;
+    let fix = format!(
+        "# reissue each certificate with the same CA, key and names. This needs OpenSSL 3\n\
+         {REISSUE_COMMAND}\n\
+         # {REISSUE_PRECAUTION}\n\
+         # put new.pem into {}\n{}",
+        certificate_locations(view, &servers),
+        if has_sub_path(view, &servers) {
+            format!(
+                "# the kubelet never updates a subPath mount\n{}",
+                commands::delete_pods(view, &servers)
+            )
+        } else {
+            load_certificate_fix(view, &servers)
+        }
+    );
+    Some(Finding::for_stateful_set(view, details.join("\n"), fix))
+}
+
 /// Returns a recent log line that matches. A healthy cluster can log certificate errors briefly
 /// during a rotation, so while writes succeed, the line must repeat.
 fn ongoing_error(view: &View, matches: impl Fn(&str) -> bool) -> Option<&str> {
@@ -87,11 +116,7 @@ fn is_from_a_server(view: &View, line: &str) -> bool {
 /// Returns the steps that make the servers present a renewed certificate. All of them must, because
 /// a running server keeps its old one, and a restarted server cannot join while they do.
 fn load_certificate_fix(view: &View, suspects: &[&Server]) -> String {
-    let has_sub_path = |server: &&Server| {
-        let mount = certificate_file(server).and_then(|it| mount_at(&view.objects.container, it));
-        mount.is_some_and(|it| it.sub_path.is_some() || it.sub_path_expr.is_some())
-    };
-    if suspects.iter().any(has_sub_path) {
+    if has_sub_path(view, suspects) {
         return format!(
             "# then restart these servers, because the kubelet never updates a subPath mount. Writes \
              can pause until they are back\n{}",
@@ -107,6 +132,14 @@ fn load_certificate_fix(view: &View, suspects: &[&Server]) -> String {
          or restart it if its image has no pidof\n{}",
         Vec::from_iter(reloads).join("\n")
     )
+}
+
+/// Whether any of these servers mounts its certificate with a `subPath`.
+fn has_sub_path(view: &View, servers: &[&Server]) -> bool {
+    servers
+        .iter()
+        .filter_map(|server| mount_at(&view.objects.container, certificate_file(server)?))
+        .any(|mount| mount.sub_path.is_some() || mount.sub_path_expr.is_some())
 }
 
 fn certificate_file(server: &Server) -> Option<&Path> {
@@ -224,6 +257,7 @@ pub fn ca_expiring(view: &View) -> Option<Finding> {
 #[cfg(test)]
 pub(super) mod tests {
     use crate::checks::fixtures::*;
+    use convene_network::certificate::Unsupported;
 
     pub const CASES: &[CheckCase] = &[
         (
@@ -261,6 +295,11 @@ pub(super) mod tests {
             "CertificateEnds",
             |view| set_certificate(view, "9m", "10m"),
             |view| set_certificate(view, "8h", "24h"),
+        ),
+        (
+            "CertificateUnusable",
+            |view| disk(view, 1).unsupported_certificate = Some(Unsupported::Version1),
+            |view| set_certificate(view, "8000h", "8760h"),
         ),
         (
             "AuthorityEnds",

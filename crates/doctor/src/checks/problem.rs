@@ -14,6 +14,7 @@ pub enum Problem {
     CatalogStale,
     CertificateEnds,
     CertificateRejected,
+    CertificateUnusable,
     ClaimTerminating,
     ClaimsDeleted,
     ClientsCrash,

@@ -157,6 +157,9 @@ checks! {
     DiskNearlyFull Warning Related [ContainerFiles] disks::disk_nearly_full,
         "A server's disk is nearly full. The server stops working when it fills up.",
         explained_by [DiskFull];
+    CertificateUnusable Warning Related [ContainerFiles] certificates::certificate_unsupported,
+        "convene cannot use a server's certificate. Consul itself is not affected, but with \
+         convene, each shutdown takes the whole grace period, and a server without data waits.";
     AuthorityEnds Warning NotUrgent [ContainerFiles] certificates::ca_expiring,
         "The CA certificate expires within 90 days. After that, the servers reject each other's \
          connections.";

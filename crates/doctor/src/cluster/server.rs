@@ -11,6 +11,7 @@ use convene_consul::recovery::WAL_SEGMENT_SIZE;
 use convene_consul::recovery::memory::ContainerMemory;
 use convene_consul::serf_snapshot::KnownMembers;
 use convene_kubernetes::LogLine;
+use convene_network::certificate::Unsupported;
 use k8s_openapi::api::core::v1::{Event, Pod, Service};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use std::net::IpAddr;
@@ -166,6 +167,8 @@ pub struct DiskState {
     pub certificate_expiry: Option<Timestamp>,
     /// The latest expiry among the certificates in the server's CA file.
     pub ca_expiry: Option<Timestamp>,
+    /// Why convene cannot use the RPC certificate.
+    pub unsupported_certificate: Option<Unsupported>,
     /// The total validity period of the RPC certificate.
     pub certificate_lifetime: Option<SignedDuration>,
     /// The names of the container's environment variables that start with `CONSUL_`.

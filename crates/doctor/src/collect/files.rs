@@ -182,6 +182,9 @@ impl Shell<'_> {
                 let mut words = text.split_whitespace();
                 words.find_map(|word| word.strip_suffix('%')?.parse().ok())
             }),
+            unsupported_certificate: certificate.as_ref().and_then(|pem| {
+                certificate::find_unsupported(pem.as_bytes(), ca.as_deref().map(str::as_bytes))
+            }),
             certificate_lifetime: certificate.as_deref().and_then(certificate::lifetime),
             certificate_expiry: certificate.and_then(|pem| certificate::expiry_times(&pem).next()),
             ca_expiry: ca.and_then(|pem| certificate::expiry_times(&pem).max()),

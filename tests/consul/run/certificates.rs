@@ -1,0 +1,167 @@
+//! Tests the kinds of certificate that Consul accepts for its RPC port.
+
+use convene_network::certificate::REISSUE_COMMAND;
+use nix::sys::signal::Signal;
+use std::process::Command;
+use support::command::{consul_binary, run};
+use support::local_cluster::{retry_joins, start_plain, start_with, three_servers, until_voters};
+use support::server::LocalServer;
+use support::subcommands::init;
+use tempfile::TempDir;
+
+const NAMES: &str = "subjectAltName=DNS:server.dc1.consul";
+const P256: &str = "ec -pkeyopt ec_paramgen_curve:P-256";
+const P521: &str = "ec -pkeyopt ec_paramgen_curve:P-521";
+/// OpenSSL 3.2 and later create version 1 only on request.
+const VERSION_1: &str = "openssl req -config /dev/null -in request -CA ca.pem -CAkey ca.key \
+    -out own.pem $(openssl req -help 2>&1 | grep -o -e -x509v1)";
+
+/// The files `ca.pem`, `own.pem` and `key.pem`.
+struct TlsFiles(TempDir);
+
+impl TlsFiles {
+    fn issue(ca_key: &str, key: &str, flags: &str) -> Self {
+        Self(TempDir::new().unwrap()).after(&format!(
+            "openssl req -x509 -newkey {ca_key} -nodes -keyout ca.key -out ca.pem -subj /CN=ca
+            openssl req -newkey {key} -nodes -keyout key.pem -out request -subj /CN=consul
+            openssl req -config /dev/null -in request -CA ca.pem -CAkey ca.key -out own.pem \
+              -addext {NAMES} {flags}"
+        ))
+    }
+
+    fn after(self, script: &str) -> Self {
+        run(Command::new("sh")
+            .args(["-ec", script])
+            .current_dir(&self.0))
+        .unwrap();
+        self
+    }
+
+    /// Returns the agent's flag for these files. `verify` is a further setting to enable.
+    fn flag(&self, verify: &str) -> String {
+        let [ca, cert, key] = ["ca.pem", "own.pem", "key.pem"].map(|it| self.0.path().join(it));
+        format!(
+            "-hcl=tls {{ internal_rpc {{ ca_file = {ca:?}, cert_file = {cert:?}, \
+             key_file = {key:?}, verify_incoming = true, {verify} = true }} }}"
+        )
+    }
+}
+
+/// Asserts that a server under convene can query and join a plain one, without a warning.
+fn assert_usable(files: &TlsFiles, verify: &str) {
+    let (consul, flag) = (consul_binary(), files.flag(verify));
+    let [mut plain, mut joining] = ["plain", "joining"].map(LocalServer::new);
+    plain.run_plain(&consul, &["-server", "-bootstrap", "-node=plain", &flag]);
+    plain.put("key", "value");
+    start_with(
+        &mut joining,
+        &consul,
+        &[format!("--discover=static:{}", plain.ip)],
+        &[&flag],
+    );
+    joining.until_key("key");
+    assert!(joining.log().iter().any(|line| line["rule"] == "Join"));
+    assert_eq!(joining.count("CertificateUnusable"), 0);
+}
+
+#[test]
+#[ignore = "needs consul, openssl"]
+fn p521_and_sha512_are_usable() {
+    for (ca_key, key, flags) in [
+        (P521, P256, "-sha512"),
+        (P256, P521, ""),
+        (P256, P256, "-sha512"),
+    ] {
+        assert_usable(
+            &TlsFiles::issue(ca_key, key, flags),
+            "verify_server_hostname",
+        );
+    }
+}
+
+#[test]
+#[ignore = "needs consul, openssl"]
+fn certificate_in_the_ca_file_is_usable() {
+    let self_signed =
+        format!("openssl req -x509 -key key.pem -out own.pem -subj /CN=consul -addext {NAMES}");
+    for script in [&self_signed, "true"] {
+        let files = TlsFiles::issue(P256, P256, "")
+            .after(script)
+            .after("cp own.pem ca.pem");
+        assert_usable(&files, "verify_server_hostname");
+    }
+}
+
+#[test]
+#[ignore = "needs consul, openssl"]
+fn printed_command_reissues_an_unsupported_certificate() {
+    let reissue = REISSUE_COMMAND
+        .replace("CERT_FILE", "own.pem")
+        .replace("CA_FILE", "ca.pem")
+        .replace("CA_KEY_FILE", "ca.key")
+        .replace("KEY_FILE", "key.pem");
+    for (files, verify) in [
+        (
+            TlsFiles::issue(P256, P256, "").after(VERSION_1),
+            "verify_outgoing",
+        ),
+        (
+            TlsFiles::issue(P256, P256, "-addext basicConstraints=CA:TRUE"),
+            "verify_server_hostname",
+        ),
+    ] {
+        let flag = files.flag(verify);
+        let only_https = flag.replace("internal_rpc", "https");
+        for (role, flag, warnings) in [
+            ("-server", &flag, 1),
+            ("-server", &only_https, 0),
+            ("-server=false", &flag, 0),
+        ] {
+            let mut server = LocalServer::new("consul-server-0");
+            let agent = server.consul(&consul_binary(), &[role, flag]);
+            assert_eq!(init(server.set("CONVENE_EXPECT", "1"), &[], &agent), 0);
+            assert_eq!(
+                server.count_mentioning("CertificateUnusable", REISSUE_COMMAND),
+                warnings,
+                "{role} {flag}"
+            );
+        }
+        assert_usable(&files.after(&reissue).after("mv new.pem own.pem"), verify);
+    }
+}
+
+#[test]
+#[ignore = "needs consul, openssl"]
+fn waits_with_version_1_report_the_tls_error() {
+    const ERROR: &str = "UnsupportedCertVersion";
+    let files = TlsFiles::issue(P256, P256, "").after(VERSION_1);
+    let (consul, flag) = (consul_binary(), files.flag("verify_outgoing"));
+    let (mut servers, options) = three_servers();
+    let flags = [
+        retry_joins(&servers),
+        vec![flag.clone(), "-retry-interval=1s".to_owned()],
+    ]
+    .concat();
+    for server in &mut servers {
+        start_plain(server, &consul, &flags);
+    }
+    let server = &mut servers[2];
+    until_voters(server, 3);
+    server.stop();
+    server.in_namespace("demo").set("CONVENE_LEAVE", "never");
+    start_with(server, &consul, &options, &[&flag]);
+    server.until_logged("CertificateUnusable");
+    server.until_logged("Ready");
+    server.signal(Signal::SIGTERM);
+    let stop = server.until_logged("ShutdownDelayed").to_string();
+    assert!(stop.contains(ERROR) && !stop.contains("lagging"), "{stop}");
+
+    server.kill();
+    server.wipe();
+    start_with(server, &consul, &options, &[&flag]);
+    let start = server.until_logged("PeerUnknown").to_string();
+    assert!(
+        start.contains(ERROR) && !start.contains("NetworkPolicy"),
+        "{start}"
+    );
+}
