@@ -27,6 +27,12 @@ for kind in "${kinds[@]}"; do
   while IFS= read -r name; do
     consul config read -kind="$kind" -name="$name" >entry || continue
     extracted=$((extracted + 1))
+    # Consul returns the metadata of `consul intention create -meta`, but rejects it in a write.
+    if [ "$kind" = service-intentions ] && grep -q '^ *"LegacyMeta": {$' entry; then
+      sed '/^ *"LegacyMeta": {$/,/^ *}/d' entry >without-meta
+      mv without-meta entry
+      echo "Dropped LegacyMeta from the intentions of $name, because Consul would reject it." >&2
+    fi
     # A resolver can refer to a subset that another resolver defines.
     if grep -q '"ServiceSubset"' entry; then order=$((rank + 1)); else order=$rank; fi
     mv entry "entries/$order-$kind-$extracted.json"

@@ -1,10 +1,12 @@
-//! Tests both forms that `docs/statefulset.md` describes, with ACLs enabled.
+//! Tests both forms that `docs/statefulset.md` describes, with ACLs enabled, and its steps that add
+//! volumes.
 
 use crate::migration::parallel_manifest;
 use reqwest::Method;
 use std::net::{IpAddr, SocketAddr};
 use support::namespace::doc_commands::block;
 use support::namespace::{TOKEN, TestNamespace};
+use support::whole_state::Acls;
 
 const PAGE: &str = "statefulset.md";
 
@@ -80,4 +82,43 @@ fn the_entrypoint_manifest_works() {
 #[test]
 fn the_init_container_manifest_works() {
     forms_a_cluster_and_uses_the_token("--init-container");
+}
+
+#[test]
+fn servers_get_their_first_volumes_under_writes() {
+    const HEADING: &str = "Add volumes";
+    let mut servers = TestNamespace::new(&[]);
+    servers.allow_root();
+    servers.stateful_set = "consul".to_owned();
+    let manifest = parallel_manifest();
+    let (without_volumes, _) = manifest.split_once("          volumeMounts").unwrap();
+    servers.write_file("plain.yaml", without_volumes);
+    servers.write_file("consul.yaml", &manifest);
+    servers.sh("convene inject plain.yaml >previous.yaml && kubectl apply -f previous.yaml");
+    servers.wait_for_cluster(3);
+    let state = servers.store_whole_state(Acls::Off);
+    servers.assert_whole_state(&state);
+
+    let (writes, _) = servers.disturb(3, || {
+        // The first attempt loses a Pod after one server has its volume, and takes the way back.
+        servers.run_block(PAGE, HEADING, "--cascade=orphan", &[]);
+        servers.sh(&block(PAGE, HEADING, "delete pod").replace(" consul-1 consul-2;", ";"));
+        let objects =
+            servers.sh(r#"convene doctor -o json | jq -r '.findings[] | "\(.reason) \(.object)"'"#);
+        assert!(
+            objects.contains("DataNotPersistent pod/consul-1 pod/consul-2"),
+            "{objects}"
+        );
+        servers.kill(&[2]);
+        servers.sh("kubectl delete statefulset consul --cascade=orphan");
+        servers.sh("kubectl apply -f previous.yaml");
+        servers.wait_for_cluster(3);
+        servers.kubectl("delete pvc --all");
+
+        servers.run_commands(PAGE, HEADING).unwrap();
+    });
+    writes.assert_none_lost();
+    servers.assert_whole_state(&state);
+    let claims = servers.kubectl("get pods -o jsonpath={..claimName}");
+    assert_eq!(claims, "data-consul-0 data-consul-1 data-consul-2");
 }

@@ -27,7 +27,6 @@ mod manifests;
 mod mesh;
 mod name_collision;
 mod pods;
-mod problem;
 mod role_coverage;
 mod secrets;
 mod server_port;
@@ -42,12 +41,12 @@ mod zones;
 pub use agents::servers_not_tracking_leader;
 pub use check::{Check, CheckOutcome, Finding, OutageRelevance, Severity};
 pub use commands::rescue as rescue_command;
+pub use convene_pod::checks::Problem;
 pub use crashes::known_cause;
 pub use disks::servers_with_sealed_log;
 pub use gossip_keys::{KeySplit, servers_that_missed_key_rotation};
 pub use log_search::last_errors;
 pub use mesh::MESHES;
-pub use problem::Problem;
 pub use table::{CHECKS, DoctorReport, causes, examine, is_found};
 
 #[cfg(test)]

@@ -53,11 +53,7 @@ pub fn check(set: &Value, manifest: &[Value], options: &Options) -> Result<Check
 
 fn warnings(servers: &Servers, options: &Options) -> Vec<String> {
     let mut warnings = vec![
-        wiring::missing_separator_warning(servers),
-        wiring::deadlock_warning(servers),
         hazards::image_warning(servers),
-        wiring::init_user_warning(servers),
-        wiring::new_volume_warning(servers),
         hazards::unseen_config_warning(servers),
         hazards::assumed_server_warning(servers),
         hazards::marker_collision_warning(servers),
@@ -71,17 +67,16 @@ fn warnings(servers: &Servers, options: &Options) -> Vec<String> {
     // These matter only if a server has peers.
     if !servers.is_single_server() {
         warnings.extend([
-            wiring::selector_warning(servers),
-            wiring::advertise_flag_warning(servers),
             hazards::lock_collision_warning(servers),
-            wiring::missing_token_warning(servers),
             network_policy::blocked_probe_port_warning(servers),
             wiring::stale_grace_period_flag_warning(servers),
             hazards::slow_sidecars_warning(servers),
         ]);
     }
-    let warnings = warnings.into_iter().flatten();
-    warnings.chain(wiring::doctor_warnings(servers)).collect()
+    let mistakes = wiring::mistakes(servers)
+        .into_iter()
+        .map(|mistake| format!("{:?}: {mistake}", mistake.check));
+    warnings.into_iter().flatten().chain(mistakes).collect()
 }
 
 /// Whether the servers advertise per-Pod Services.

@@ -6,10 +6,12 @@
 mod dns;
 mod init;
 mod probes;
+mod problem;
 
 pub use dns::{discovers_by_api, may_wait_for_dns};
 pub use init::{bootstrap_forced, config_not_loaded, hides_config_from_init, init_mismatch};
 pub use probes::{checks_voter, convene_probe_port, liveness_probe, needs_leader, probe_port};
+pub use problem::Problem;
 
 use crate::agent::Agent;
 use crate::command::CommandLine;
@@ -27,18 +29,23 @@ use std::path::Path;
 /// The lowest acceptable CPU limit, in cores. Below it, a throttled leader can miss heartbeats.
 const MIN_CPU_LIMIT: f64 = 1.0;
 
+const SAVE_SNAPSHOT: &str = "save a snapshot before you apply any change or restart a server";
+/// A restore undoes later writes, and three servers normally copy the data from each other.
+const RESTORE_SNAPSHOT: &str =
+    "Restore the snapshot afterwards only with fewer than three servers, or if data is missing";
+const ADD_VOLUMES_GUIDE: &str = "docs/statefulset.md#add-volumes";
+
 /// A mistake in a manifest.
 #[derive(Debug)]
 pub struct Mistake {
-    /// The name of the check in `convene doctor`.
-    pub check: &'static str,
+    pub check: Problem,
     pub problem: String,
-    /// How to correct the manifest.
+    /// How to correct the manifest, including any precautions for the data.
     pub fix: String,
 }
 
 impl Mistake {
-    fn new(check: &'static str, problem: &str, fix: &str) -> Self {
+    pub fn new(check: Problem, problem: &str, fix: &str) -> Self {
         Self {
             check,
             problem: problem.to_owned(),
@@ -64,13 +71,14 @@ pub fn data_outside_volume(agent: &Agent, stateful_set: &StatefulSetSpec) -> Opt
     let (volume, path) = (&claim.name, &claim.mount_path);
     (!agent.is_dev() && !has_persistent_data(agent, stateful_set)).then(|| {
         Mistake::new(
-            "DataNotPersistent",
+            Problem::DataNotPersistent,
             &format!(
                 "the data is in {}, but the volume {volume} is mounted at {path}",
                 raft_dir.display()
             ),
             &format!(
-                "set data_dir or -data-dir to {path}, and do not mount another volume below it"
+                "{SAVE_SNAPSHOT}. Then set data_dir or -data-dir to {path}, and do not mount \
+                 another volume below it. {RESTORE_SNAPSHOT}"
             ),
         )
     })
@@ -86,13 +94,30 @@ pub fn data_not_persistent(agent: &Agent, stateful_set: &StatefulSetSpec) -> Opt
     }
     let data_dir = (agent.data_dir.as_deref()).unwrap_or("the data directory of Consul");
     Some(Mistake::new(
-        "DataNotPersistent",
+        Problem::DataNotPersistent,
         &format!("no persistent volume is mounted at {data_dir}"),
         &format!(
-            "mount a persistent volume at {data_dir}. If you have none, recreate the StatefulSet \
-             with volumeClaimTemplates, as in deploy/server/statefulset.yaml"
+            "{SAVE_SNAPSHOT}. {RESTORE_SNAPSHOT}. Deleting the StatefulSet would erase the data, \
+             so give the servers volumes with these steps: {ADD_VOLUMES_GUIDE}"
         ),
     ))
+}
+
+/// Applies the rule of [`data_not_persistent`] to an existing Pod, which keeps its own volumes when
+/// the StatefulSet's template changes.
+pub fn pod_without_volume(agent: &Agent) -> Option<Mistake> {
+    let is_persistent = has_persistent_data(agent, &StatefulSetSpec::default())
+        && data_in_image_volume(agent).is_none();
+    (!is_persistent).then(|| {
+        Mistake::new(
+            Problem::DataNotPersistent,
+            "the Pod does not have its data on the StatefulSet's persistent volume yet",
+            &format!(
+                "{SAVE_SNAPSHOT}. Kubernetes cannot add a claim template to a running Pod, and \
+                 may not even replace a lost one until you finish these steps: {ADD_VOLUMES_GUIDE}"
+            ),
+        )
+    })
 }
 
 /// Finds a volume that is mounted above the `VOLUME` of Consul's image. containerd and Docker mount
@@ -113,14 +138,14 @@ pub fn data_in_image_volume(agent: &Agent) -> Option<Mistake> {
         .map(|(_, path)| format!(", with subPath: {}", path.display()))
         .unwrap_or_default();
     Some(Mistake::new(
-        "DataNotPersistent",
+        Problem::DataNotPersistent,
         &format!(
             "the volume {volume} is mounted at {path}, but Consul's image declares VOLUME \
              {DEFAULT_DATA_DIR}, so containerd and Docker discard the data with the container"
         ),
         &format!(
-            "take a snapshot before any server restarts. Then mount the volume {volume} at \
-             {DEFAULT_DATA_DIR} too{sub_path}"
+            "{SAVE_SNAPSHOT}. Then mount the volume {volume} at {DEFAULT_DATA_DIR} too{sub_path}. \
+             {RESTORE_SNAPSHOT}"
         ),
     ))
 }
@@ -144,7 +169,7 @@ pub fn claims_deleted(stateful_set: &StatefulSetSpec) -> Option<Mistake> {
     let mut actions = policy.when_scaled.iter().chain(&policy.when_deleted);
     actions.any(|action| action == "Delete").then(|| {
         Mistake::new(
-            "ClaimsDeleted",
+            Problem::ClaimsDeleted,
             "Kubernetes deletes the PVCs when the StatefulSet is scaled down or deleted",
             "remove persistentVolumeClaimRetentionPolicy",
         )
@@ -168,7 +193,7 @@ pub fn update_strategy(stateful_set: &StatefulSetSpec, replicas: usize) -> Optio
     };
     (unavailable > 1).then(|| {
         Mistake::new(
-            "UpdateStrategy",
+            Problem::UpdateStrategy,
             &format!("with {setting}, the StatefulSet replaces {unavailable} servers at once"),
             "use the updateStrategy RollingUpdate, with maxUnavailable: 1",
         )
@@ -181,7 +206,7 @@ pub fn variable_ignored(agent: &Agent, hidden_variables: &[String]) -> Option<Mi
     let ignored = agent.ignored_variables(hidden_variables);
     (!ignored.is_empty()).then(|| {
         Mistake::new(
-            "VariableIgnored",
+            Problem::VariableIgnored,
             &format!(
                 "the command bypasses the image's entrypoint, so the agent ignores {}",
                 ignored.join(", ")
@@ -199,7 +224,7 @@ pub fn host_network_dns(pod: &PodSpec) -> Option<Mistake> {
     let has_default_policy = (pod.dns_policy.as_ref()).is_none_or(|it| it == "ClusterFirst");
     (pod.host_network == Some(true) && has_default_policy).then(|| {
         Mistake::new(
-            "HostNetworkDns",
+            Problem::HostNetworkDns,
             "servers with hostNetwork cannot resolve Service names",
             "set dnsPolicy: ClusterFirstWithHostNet",
         )
@@ -209,7 +234,7 @@ pub fn host_network_dns(pod: &PodSpec) -> Option<Mistake> {
 pub fn even_servers(replicas: usize) -> Option<Mistake> {
     (replicas > 0 && replicas.is_multiple_of(2)).then(|| {
         Mistake::new(
-            "EvenServers",
+            Problem::EvenServers,
             "an even number of servers adds no fault tolerance",
             "use an odd number of replicas",
         )
@@ -225,7 +250,7 @@ pub fn cpu_limit(container: &Container, servers: usize) -> Option<Mistake> {
     };
     (servers > 1 && cores < MIN_CPU_LIMIT).then(|| {
         Mistake::new(
-            "CpuLimit",
+            Problem::CpuLimit,
             "a CPU limit below one core can throttle the leader until it loses leadership",
             "raise or remove the limit",
         )
@@ -238,7 +263,7 @@ pub fn disruption_budget(servers: usize, required_healthy: usize) -> Option<Mist
     let is_safe = evictable == 1 || evictable > 1 && is_majority(required_healthy, servers);
     (servers > 1 && !is_safe).then(|| {
         Mistake::new(
-            "DisruptionBudget",
+            Problem::DisruptionBudget,
             &format!(
                 "the PodDisruptionBudget allows {evictable} of {servers} servers to be evicted at \
                  the same time"
@@ -261,7 +286,7 @@ pub fn headless_service(
     let name = &discovery.name;
     if is_headless(service) {
         return Some(Mistake::new(
-            "HeadlessService",
+            Problem::HeadlessService,
             &format!("the Service {name} hides the servers from each other until they are ready"),
             "set publishNotReadyAddresses: true. If applications use this Service, first create a \
              separate one for them",
@@ -270,7 +295,7 @@ pub fn headless_service(
     // Applications use this Service, so it must not route to servers that are not ready.
     discovery.is_named.then(|| {
         Mistake::new(
-            "HeadlessService",
+            Problem::HeadlessService,
             &format!("the Service {name} is not headless, and routes only to ready servers"),
             "keep this Service for your applications. Create another one with the same selector, \
              clusterIP: None and publishNotReadyAddresses: true, and use its name as the join \

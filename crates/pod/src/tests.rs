@@ -1,3 +1,4 @@
+use crate::checks::Problem;
 use crate::checks::{config_not_loaded, init_mismatch};
 use crate::*;
 use k8s_openapi::api::core::v1::{ConfigMap, PodSpec};
@@ -273,8 +274,8 @@ fn user_depends_on_whether_the_entrypoint_runs() {
 #[test]
 fn init_container_and_agent_must_agree() {
     const SERVER: &str = "-server -data-dir=/data";
-    const NOT_LOADED: Option<&str> = Some("ConfigNotLoaded");
-    const MISMATCH: Option<&str> = Some("InitMismatch");
+    const NOT_LOADED: Option<Problem> = Some(Problem::ConfigNotLoaded);
+    const MISMATCH: Option<Problem> = Some(Problem::InitMismatch);
     let container = |command: &str, mount_path: &str| {
         json!({
             "name": "a",

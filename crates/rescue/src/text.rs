@@ -329,7 +329,7 @@ pub fn prevention_advice(commands: &CommandBuilder, replicas_before: usize) -> O
                 .into(),
         ),
         (
-            !view.objects.keeps_data(),
+            !view.keeps_data(),
             "mount a PVC at the data directory: otherwise the data is lost with the Pod".into(),
         ),
         (

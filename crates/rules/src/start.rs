@@ -584,6 +584,14 @@ fn is_stale_with(facts: &StartFacts<'_>, node_id: Option<&str>) -> bool {
     !facts.volume.has_peers_json && (is_superseded || facts.peer_on_old_claim.is_some())
 }
 
+/// Names the command that recovers from a lost quorum. `rescue` works only on a StatefulSet.
+fn recovery_advice(facts: &StartFacts<'_>) -> &'static str {
+    match facts.identity.stateful_set {
+        Some(_) => "run `convene rescue` on your own machine",
+        None => "run `convene recover` on the server with the newest data",
+    }
+}
+
 /// `OldData`: archives stale data and joins as an empty server. Waits for a leader first, because
 /// without one this volume may hold the only remaining copy of the cluster's data.
 fn with_stale_data(facts: &StartFacts<'_>) -> Decision {
@@ -608,10 +616,12 @@ fn with_stale_data(facts: &StartFacts<'_>) -> Decision {
         }
         return wait(
             Reason::VolumeOutdated,
-            "waiting until the cluster has a leader. This volume's data is stale: the cluster was \
-             deleted, continued without this volume, or removed this server. This server will \
-             therefore join as an empty one. If no leader can be elected, run `convene rescue` on \
-             your own machine",
+            format!(
+                "waiting until the cluster has a leader. This volume's data is stale: the cluster \
+                 was deleted, continued without this volume, or removed this server. This server \
+                 will therefore join as an empty one. If no leader can be elected, {}",
+                recovery_advice(facts)
+            ),
         );
     }
     match join(facts) {

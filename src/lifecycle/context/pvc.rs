@@ -76,7 +76,11 @@ mod tests {
     #[test]
     fn image_volume_hides_only_a_mount_above_the_default_data_directory() {
         for (mount, data_dir, expected) in [
-            ("/consul", "/consul/data", Some("DataNotPersistent")),
+            (
+                "/consul",
+                "/consul/data",
+                Some(checks::Problem::DataNotPersistent),
+            ),
             ("/consul", "/consul/state", None),
             ("/consul/data", "/consul/data", None),
         ] {

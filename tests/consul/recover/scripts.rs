@@ -241,13 +241,25 @@ fn dependent_entries() -> Vec<Value> {
 #[test]
 #[ignore = "needs consul"]
 fn all_config_entries_are_extracted_in_an_order_that_can_be_applied() {
-    let (source, entries) = (started(&[]), dependent_entries());
+    let (source, mut entries) = (started(&[]), dependent_entries());
     for entry in &entries {
         source.until(&entry.to_string(), || {
             let api = source.agent();
             api.request_json(Method::PUT, "/v1/config", &entry.to_string())
         });
     }
+    let intention = json!({
+        "SourceName": "web", "DestinationName": "api", "Action": "deny", "Meta": {"owner": "}"},
+    });
+    source.until("an intention with metadata", || {
+        source.agent().request_json(
+            Method::POST,
+            "/v1/connect/intentions",
+            &intention.to_string(),
+        );
+        source.agent().get("/v1/config/service-intentions/api")
+    });
+    entries.push(json!({"Kind": "service-intentions", "Name": "api"}));
     source.until("the generated entry", || {
         source.agent().get("/v1/config/bound-api-gateway/gateway")
     });

@@ -86,7 +86,7 @@ pub fn healthy_cluster(
     let template = view.objects.stateful_set.template.clone();
     for (number, name) in names.iter().enumerate() {
         let server = &mut view.servers[number];
-        let mut spec = template.spec.clone().unwrap();
+        let mut spec = view.objects.pod_spec_of(name);
         spec.containers[0].image = Some("hashicorp/consul:1.22.6".to_owned());
         server.pod = Some(Pod {
             metadata: template.metadata.clone().unwrap(),
@@ -286,7 +286,8 @@ pub fn add_consul_secure(view: &mut View) {
 
 /// Sets the CPU limit of server 1.
 pub fn set_cpu_limit(view: &mut View, limit: &str) {
-    let container = json!({"name": "consul", "resources": {"limits": {"cpu": limit}}});
+    let mut container = view.objects.container.clone();
+    container.resources = typed(json!({"limits": {"cpu": limit}}));
     patch_pod(view, 1, json!({"spec": {"containers": [container]}}));
 }
 

@@ -207,11 +207,7 @@ pub fn data_outside_volume(view: &View) -> Option<Finding> {
         "{}. With the Helm chart of convene, remove data_dir from extraConfig and extraArgs",
         mistake.fix
     );
-    Some(Finding::for_stateful_set(
-        view,
-        mistake.problem,
-        with_backup(&fix),
-    ))
+    Some(Finding::for_stateful_set(view, mistake.problem, fix))
 }
 
 pub fn data_not_persistent(view: &View) -> Option<Finding> {
@@ -219,19 +215,25 @@ pub fn data_not_persistent(view: &View) -> Option<Finding> {
     if agent.is_dev() {
         return Some(in_memory_finding(view));
     }
-    let mistake = checks::data_not_persistent(&agent, &view.objects.stateful_set)?;
+    let Some(mistake) = checks::data_not_persistent(&agent, &view.objects.stateful_set) else {
+        return pods_without_volume(view);
+    };
     Some(Finding::for_stateful_set(
         view,
         mistake.problem,
-        with_backup(&mistake.fix),
+        mistake.fix,
     ))
 }
 
-fn with_backup(fix: &str) -> String {
-    format!(
-        "back up the data with consul snapshot save\n{fix}\n\
-         restore the data with consul snapshot restore"
-    )
+/// Finds running Pods that predate the volume in the StatefulSet's template.
+fn pods_without_volume(view: &View) -> Option<Finding> {
+    if data_outside_volume(view).is_some() {
+        return None;
+    }
+    Finding::per_server(view, "pod", |server| {
+        let mistake = view.missing_volume(server)?;
+        Some((mistake.problem, mistake.fix))
+    })
 }
 
 fn in_memory_finding(view: &View) -> Finding {

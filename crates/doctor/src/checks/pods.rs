@@ -209,6 +209,15 @@ fn too_few_nodes_fix(view: &View) -> String {
 /// Returns the details and the fix for a Pod that is waiting for an object from `consul-secure`.
 fn waits_for_consul_secure(view: &View, why: &str) -> (String, String) {
     let consul_secure_pod = view.objects.consul_secure_pod.as_ref();
+    let phase = consul_secure_pod.and_then(|pod| pod.status.as_ref()?.phase.as_deref());
+    if phase == Some("Running") {
+        let fix = format!(
+            "# consul-secure creates this object, and the kubelet can take two minutes to mount \
+             it. If it stays missing, check that consul-secure reaches the Kubernetes API\n{}",
+            commands::consul_secure_logs(view)
+        );
+        return (why.to_owned(), fix);
+    }
     let scheduler_message = consul_secure_pod
         .and_then(|pod| pod::unmet_condition(pod, "PodScheduled")?.message.as_ref());
     let details = match scheduler_message {
@@ -524,7 +533,7 @@ fn move_server_command(view: &View, servers: &[&str]) -> String {
     });
     let name = follower.copied().unwrap_or_default();
     let delete = commands::delete(view, &format!("pod {name}"));
-    if !view.objects.keeps_data() {
+    if !view.keeps_data() {
         return commented_out(&format!(
             "# save a snapshot first: the server loses its data when its Pod is deleted\n{delete}"
         ));

@@ -159,9 +159,13 @@ pub(super) mod tests {
     pub fn cluster_with_keyrings(keyrings: [&[&str]; 3]) -> View {
         let mut view = example_cluster(3);
         add_consul_secure(&mut view);
-        let volumes = json!({"spec": {"volumes": view.objects.pod_spec.volumes}});
         for (ordinal, keys) in keyrings.into_iter().enumerate() {
-            patch_pod(&mut view, ordinal, volumes.clone());
+            let spec = view.objects.pod_spec_of(&view.servers[ordinal].name);
+            patch_pod(
+                &mut view,
+                ordinal,
+                json!({"spec": {"volumes": spec.volumes}}),
+            );
             view.servers[ordinal].settings.gossip_key = Some(KeyId::of("new"));
             disk(&mut view, ordinal).keyring = keys.iter().map(|key| KeyId::of(key)).collect();
         }
@@ -177,7 +181,8 @@ pub(super) mod tests {
         }
         assert_eq!(reported_checks(&view), ["SecretUnusable"]);
         // The rollout that adds the Secret has not reached this server.
-        patch_pod(&mut view, 0, json!({"spec": {"volumes": []}}));
+        let data = json!({"name": "data", "persistentVolumeClaim": {"claimName": "data"}});
+        patch_pod(&mut view, 0, json!({"spec": {"volumes": [data]}}));
         assert_eq!(reported_checks(&view), [""; 0]);
     }
 

@@ -65,7 +65,7 @@ fn fixes_contain_expected_text() {
 fn pasting_a_whole_fix_destroys_no_data() {
     for view in faulty_views() {
         let mut destructive = vec!["pvc/", "delete configmap", "kubectl taint", " --yes"];
-        if !view.objects.keeps_data() {
+        if !view.keeps_data() {
             destructive.extend(["delete pod", "patch statefulset"]);
         }
         for (check, finding) in findings(&view) {

@@ -150,15 +150,17 @@ impl Objects {
     }
 
     /// Returns the agent as a server's Pod shows it, which differs from the template during a
-    /// rollout. Falls back to the template if there is no Pod.
-    pub fn agent_in<'a>(&'a self, pod: Option<&'a Pod>) -> Agent<'a> {
-        let own = pod.and_then(|pod| {
-            let spec = pod.spec.as_ref()?;
-            let container = running_containers(spec).find(|it| it.name == self.container.name)?;
-            Some((spec, container))
-        });
-        let (spec, container) = own.unwrap_or((&self.pod_spec, &self.container));
-        Agent::read(spec, container, &[])
+    /// rollout.
+    pub fn agent_in<'a>(&self, pod: &'a Pod) -> Option<Agent<'a>> {
+        let spec = pod.spec.as_ref()?;
+        let container = running_containers(spec).find(|it| it.name == self.container.name)?;
+        Some(Agent::read(spec, container, &[]))
+    }
+
+    /// Like [`Self::agent_in`], but falls back to the template.
+    pub fn agent_for<'a>(&'a self, pod: Option<&'a Pod>) -> Agent<'a> {
+        pod.and_then(|pod| self.agent_in(pod))
+            .unwrap_or_else(|| self.agent())
     }
 
     /// Returns the init container that runs `convene init`.

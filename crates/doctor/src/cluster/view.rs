@@ -1,9 +1,11 @@
 //! [`View`], the point-in-time state of a cluster, which all checks and rescue rules read.
 
 use super::objects::Objects;
+use super::server::PodState;
 use super::server::Server;
 use crate::agent::AgentState;
 use crate::kubectl::Kubectl;
+use convene_pod::checks::{Mistake, pod_without_volume};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -77,6 +79,31 @@ impl RescueRecord {
 }
 
 impl View {
+    /// Whether the data is known to outlive both the running Pods and their replacements.
+    pub fn keeps_data(&self) -> bool {
+        self.objects.keeps_data()
+            && self
+                .servers
+                .iter()
+                .all(|server| self.missing_volume(server).is_none())
+    }
+
+    /// Reports a running server whose own Pod has no persistent volume for its data.
+    pub fn missing_volume(&self, server: &Server) -> Option<Mistake> {
+        let pod = server
+            .pod
+            .as_ref()
+            .filter(|_| server.state == PodState::Running)?;
+        let mut agent = self.objects.agent_in(pod)?;
+        let data_dir = server
+            .settings
+            .data_dir
+            .clone()
+            .filter(|path| path.starts_with('/'));
+        agent.data_dir = data_dir.or(agent.data_dir);
+        pod_without_volume(&agent)
+    }
+
     /// All servers, including those outside the replica range.
     pub fn all_servers(&self) -> impl Iterator<Item = &Server> {
         self.servers.iter().chain(&self.outside_replica_range)

@@ -8,12 +8,36 @@ use crate::read::config::may_need_token;
 use crate::read::rbac::covered_replicas;
 use crate::values::name;
 use convene_consul::config::source::Source;
+use convene_pod::Form;
+use convene_pod::checks::{self, Mistake, Problem};
 use convene_pod::discovery::{DiscoveryService, pod_labels, publishes_not_ready};
-use convene_pod::{Form, checks};
 use serde_json::Value;
 
+/// Returns the warnings that have a name.
+pub(super) fn mistakes(servers: &Servers) -> Vec<Mistake> {
+    let mut mistakes = vec![
+        missing_separator(servers),
+        deadlock(servers),
+        init_user(servers),
+        new_volume(servers),
+    ];
+    // These matter only if a server has peers.
+    if !servers.is_single_server() {
+        mistakes.extend([
+            selector(servers),
+            advertise_flag(servers),
+            missing_token(servers),
+        ]);
+    }
+    mistakes
+        .into_iter()
+        .flatten()
+        .chain(doctor_checks(servers))
+        .collect()
+}
+
 /// Runs the checks that `convene doctor` runs on a manifest.
-pub(super) fn doctor_warnings(servers: &Servers) -> Vec<String> {
+fn doctor_checks(servers: &Servers) -> Vec<Mistake> {
     let (agent, output) = (&servers.agent, servers.objects);
     let (spec, replicas) = (&output.spec, servers.replicas());
     let needs_dns = replicas > 1 && !checks::discovers_by_api(agent);
@@ -46,33 +70,25 @@ pub(super) fn doctor_warnings(servers: &Servers) -> Vec<String> {
     ]
     .into_iter()
     .flatten()
-    .map(|mistake| describe(servers, &mistake))
     .collect()
 }
 
-fn describe(servers: &Servers, mistake: &checks::Mistake) -> String {
-    let mut text = format!("{}: {mistake}", mistake.check);
-    if mistake.check == "DataNotPersistent" && servers.is_single_server() {
-        text += ". A rollout erases the data of this single server, so save a snapshot before \
-                 you apply any change, and restore it afterwards";
-    }
-    text
-}
-
-pub(super) fn missing_separator_warning(servers: &Servers) -> Option<String> {
+fn missing_separator(servers: &Servers) -> Option<Mistake> {
     let init = servers.agent.init();
     let command = &init.as_ref().unwrap_or(&servers.agent).command;
     let needs_separator = command.calls_convene("run") || command.runs_init();
     (needs_separator && command.has_word("agent") && !command.has_word("--")).then(|| {
-        "InvalidConfiguration: convene will not start: put `--` between its own flags and the \
-         agent's command"
-            .to_owned()
+        Mistake::new(
+            Problem::InvalidConfiguration,
+            "convene will not start",
+            "put `--` between its own flags and the agent's command",
+        )
     })
 }
 
 /// Warns if discovery has only label selectors that contradict the servers' labels. That is
 /// not a finding of `doctor`, because the selector may be meant for another StatefulSet.
-pub(super) fn selector_warning(servers: &Servers) -> Option<String> {
+fn selector(servers: &Servers) -> Option<Mistake> {
     let labels = pod_labels(&servers.objects.spec);
     let contradicts = |term: &str| {
         term.split_once('=').is_some_and(|(key, value)| {
@@ -92,54 +108,66 @@ pub(super) fn selector_warning(servers: &Servers) -> Option<String> {
             _ => None,
         })
         .collect::<Option<_>>()?;
-    Some(format!(
-        "NoServerFound: the selector {} does not match these servers' labels, so a server that \
-         loses its disk may never find the others: correct --discover, or remove it",
-        selectors.first()?
+    Some(Mistake::new(
+        Problem::NoServerFound,
+        &format!(
+            "the selector {} does not match these servers' labels, so a server that loses its \
+             disk may never find the others",
+            selectors.first()?
+        ),
+        "correct --discover, or remove it",
     ))
 }
 
 /// Warns about `-advertise` in the init form, where no file of convene can override a flag.
-pub(super) fn advertise_flag_warning(servers: &Servers) -> Option<String> {
+fn advertise_flag(servers: &Servers) -> Option<Mistake> {
     let has_flag = servers.agent.overrides.get("advertise_addr").is_some();
     (servers.agent.form == Form::Init && has_flag && has_services(servers)).then(|| {
-        "ServiceNotAdvertised: -advertise overrides the address of the per-Pod Service, so \
-         each server leaves the cluster when it restarts: remove the flag from both containers"
-            .to_owned()
+        Mistake::new(
+            Problem::ServiceNotAdvertised,
+            "-advertise overrides the address of the per-Pod Service, so each server leaves the \
+             cluster when it restarts",
+            "remove the flag from both containers",
+        )
     })
 }
 
 /// Warns if `convene init` may be unable to read the files that the agent has written.
-pub(super) fn init_user_warning(servers: &Servers) -> Option<String> {
+fn init_user(servers: &Servers) -> Option<Mistake> {
     let init_user = servers.agent.init()?.user().filter(|user| *user != 0)?;
     let agent_user = servers.agent.user();
     let user = agent_user.map_or("the agent's user".to_owned(), |user| user.to_string());
     (agent_user != Some(init_user)).then(|| {
-        format!(
-            "DataDirUnusable: `convene init` runs as user {init_user}, and may be unable to \
-             read the agent's files, since fsGroup has no effect on hostPath and local-path \
-             volumes: set securityContext.runAsUser of the init container to {user}"
+        Mistake::new(
+            Problem::DataDirUnusable,
+            &format!(
+                "`convene init` runs as user {init_user}, and may be unable to read the agent's \
+                 files, since fsGroup has no effect on hostPath and local-path volumes"
+            ),
+            &format!("set securityContext.runAsUser of the init container to {user}"),
         )
     })
 }
 
 /// Warns if only the image's entrypoint, which runs after `convene init`, makes a new volume
 /// writable.
-pub(super) fn new_volume_warning(servers: &Servers) -> Option<String> {
+fn new_volume(servers: &Servers) -> Option<Mistake> {
     let pod_context = &servers.pod()["securityContext"];
     let relies_on_chown = servers.agent.user()? != 0
         && servers.container()["securityContext"]["runAsUser"].is_null()
         && pod_context["runAsUser"].is_null()
         && pod_context["fsGroup"].is_null();
     (relies_on_chown && servers.agent.init()?.user()? != 0).then(|| {
-        "DataDirUnusable: `convene init` runs before the image's entrypoint takes ownership of \
-         the volume, so it cannot write to a new disk that belongs to root: set \
-         securityContext.fsGroup of the Pod to 1000"
-            .to_owned()
+        Mistake::new(
+            Problem::DataDirUnusable,
+            "`convene init` runs before the image's entrypoint takes ownership of the volume, so \
+             it cannot write to a new disk that belongs to root",
+            "set securityContext.fsGroup of the Pod to 1000",
+        )
     })
 }
 
-pub(super) fn missing_token_warning(servers: &Servers) -> Option<String> {
+fn missing_token(servers: &Servers) -> Option<Mistake> {
     // `convene init` and the preStop hook run in different containers, and both need the token.
     let init = servers.agent.init();
     let mut callers = init.iter().chain([&servers.agent]);
@@ -151,11 +179,15 @@ pub(super) fn missing_token_warning(servers: &Servers) -> Option<String> {
     } else {
         "has"
     };
-    Some(format!(
-        "TokenMissing: convene {verb} no ACL token in the container {}. With ACLs, writes then \
-         pause when the leader restarts: pass --token-secret=NAME, or set \
-         CONSUL_HTTP_TOKEN_FILE: docs/statefulset.md#the-acl-token",
-        caller.container.name
+    Some(Mistake::new(
+        Problem::TokenMissing,
+        &format!(
+            "convene {verb} no ACL token in the container {}. With ACLs, writes then pause when \
+             the leader restarts",
+            caller.container.name
+        ),
+        "pass --token-secret=NAME, or set CONSUL_HTTP_TOKEN_FILE: \
+         docs/statefulset.md#the-acl-token",
     ))
 }
 
@@ -187,17 +219,21 @@ pub(super) fn stale_grace_period_flag_warning(servers: &Servers) -> Option<Strin
 }
 
 /// Warns if a start script may wait for a Service that `inject` could not change.
-pub(super) fn deadlock_warning(servers: &Servers) -> Option<String> {
+fn deadlock(servers: &Servers) -> Option<Mistake> {
     let name = servers.objects.spec.service_name.as_deref()?;
     let is_published = servers
         .objects
         .service(name)
         .is_some_and(publishes_not_ready);
     (checks::may_wait_for_dns(&servers.agent, name) && !is_published).then(|| {
-        format!(
-            "HeadlessService: a start script may wait for a server's DNS name, which with \
-             convene's readiness probe would never resolve: before you apply this, make sure that \
-             the Service {name} has publishNotReadyAddresses: true"
+        Mistake::new(
+            Problem::HeadlessService,
+            "a start script may wait for a server's DNS name, which with convene's readiness \
+             probe would never resolve",
+            &format!(
+                "before you apply this, make sure that the Service {name} has \
+                 publishNotReadyAddresses: true"
+            ),
         )
     })
 }

@@ -250,8 +250,15 @@ fn single_server_is_warned_about_its_data_but_not_about_peers() {
         checks(&set.to_string()),
         ["TokenMissing", "DataNotPersistent"]
     );
-    assert!(!warnings(&set.to_string()).concat().contains("snapshot"));
+    assert!(warnings(&set.to_string()).concat().contains("snapshot"));
     set["spec"]["replicas"] = json!(1);
     assert_eq!(checks(&set.to_string()), ["DataNotPersistent"]);
     assert!(warnings(&set.to_string()).concat().contains("snapshot"));
+}
+
+#[test]
+fn servers_without_volumes_are_referred_to_the_guide() {
+    let set = stateful_set(&json!({"args": ["agent", "-server"], "volumeMounts": []})).to_string();
+    assert_eq!(checks(&set), ["DataNotPersistent"]);
+    assert!(warnings(&set)[0].contains("docs/statefulset.md#add-volumes"));
 }

@@ -3,7 +3,7 @@
 //! The init container and the agent's container each have their own copy of the agent's command,
 //! and their own volume mounts, so the two can diverge.
 
-use super::Mistake;
+use super::{Mistake, Problem};
 use crate::agent::{Agent, Form, Role, running_containers, runs_consul};
 use crate::command::{CommandLine, arguments};
 use crate::volumes::{locate, mount_at, mounts};
@@ -40,7 +40,7 @@ pub fn config_not_loaded(agent: &Agent) -> Option<Mistake> {
     });
     (!may_be_right).then(|| {
         Mistake::new(
-            "ConfigNotLoaded",
+            Problem::ConfigNotLoaded,
             "the agent does not load the config file that `convene init` writes",
             &format!(
                 "end the agent's command with -config-file={}",
@@ -55,7 +55,7 @@ pub fn init_mismatch(agent: &Agent) -> Option<Mistake> {
     let init = agent.init()?;
     if agent.role() == Role::Server && init.role() == Role::Client {
         return Some(Mistake::new(
-            "InitMismatch",
+            Problem::InitMismatch,
             &format!(
                 "container {} runs a server, but init container {} prepares a client",
                 agent.container.name, init.container.name
@@ -68,7 +68,7 @@ pub fn init_mismatch(agent: &Agent) -> Option<Mistake> {
         locate(init.container, init_dir.as_ref())? == locate(agent.container, agent_dir.as_ref())?;
     (!is_same).then(|| {
         Mistake::new(
-            "InitMismatch",
+            Problem::InitMismatch,
             &format!(
                 "`convene init` prepares {init_dir}, but the agent keeps its data in another \
                  directory, {agent_dir}"
@@ -83,7 +83,7 @@ pub fn init_mismatch(agent: &Agent) -> Option<Mistake> {
 pub fn bootstrap_forced(agent: &Agent, replicas: usize) -> Option<Mistake> {
     (agent.form == Form::Init && replicas > 1 && agent.overrides.bootstraps_alone()).then(|| {
         Mistake::new(
-            "BootstrapForced",
+            Problem::BootstrapForced,
             "a server with an empty disk would bootstrap a second cluster, so it cannot start",
             &format!(
                 "remove -bootstrap and -bootstrap-expect=1 from both containers, and give convene \

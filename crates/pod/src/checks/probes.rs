@@ -1,6 +1,6 @@
 //! Checks the probes of the agent's container.
 
-use super::Mistake;
+use super::{Mistake, Problem};
 use crate::agent::{Agent, Form, Setting};
 use k8s_openapi::api::core::v1::{Container, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -40,7 +40,7 @@ pub fn needs_leader(probe: &Option<Probe>) -> bool {
 pub fn liveness_probe(container: &Container, servers: usize) -> Option<Mistake> {
     (servers > 1 && needs_leader(&container.liveness_probe)).then(|| {
         Mistake::new(
-            "LivenessProbe",
+            Problem::LivenessProbe,
             "the liveness probe fails without a leader, so Kubernetes restarts the servers before \
              they can elect one",
             "remove the probe",
@@ -68,7 +68,7 @@ pub fn probe_port(agent: &Agent) -> Option<Mistake> {
     let port = convene_probe_port(agent.container)?;
     if agent.form.exits_before_agent() {
         return Some(Mistake::new(
-            "ProbePort",
+            Problem::ProbePort,
             "with init or run --exec, no convene process remains to serve HTTP probes",
             "use exec probes with convene check, as in \
              deploy/examples/init-container-selector.yaml",
@@ -85,7 +85,7 @@ pub fn probe_port(agent: &Agent) -> Option<Mistake> {
         _ => return None,
     };
     Some(Mistake::new(
-        "ProbePort",
+        Problem::ProbePort,
         &format!("the probe uses port {port}, but {problem}"),
         "use the same port in the probes and in --probe-port",
     ))

@@ -1152,3 +1152,21 @@ fn wait_names_the_raft_peer_that_only_a_follower_lists() {
     assert_eq!(blocker.reason, Reason::PeerUnknown);
     assert!(blocker.message.contains("10.0.0.3:8300"), "{blocker}");
 }
+
+#[test]
+fn wait_for_a_leader_recommends_rescue_only_in_a_stateful_set() {
+    for (namespace, command) in [
+        (Some("default"), "convene rescue"),
+        (None, "convene recover"),
+    ] {
+        let scenario = StartScenario {
+            peers: vec![in_cluster(0, None, &[0, 1, 2])],
+            marker: MarkerStatus::Unused,
+            namespace,
+            ..StartScenario::default()
+        };
+        let blocker = scenario.decide().blocker();
+        assert_eq!(blocker.reason, Reason::NoLeader);
+        assert!(blocker.message.contains(command), "{blocker}");
+    }
+}

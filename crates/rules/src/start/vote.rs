@@ -2,7 +2,7 @@
 //! applies when too few servers have kept their data to elect a leader and no other data can come
 //! back. Writes that existed only on the lost servers are lost.
 
-use super::{Decision, Rule, StartFacts, wait};
+use super::{Decision, Rule, StartFacts, recovery_advice, wait};
 use crate::cluster::marker::{Marker, MarkerStatus, is_claim_of};
 use crate::discovery::{Discovery, Peer, PeerStatus, PeerView};
 use convene_report::Reason;
@@ -23,7 +23,8 @@ pub(super) fn vote(facts: &StartFacts<'_>) -> Decision {
         format!(
             "waiting for a leader, which is normal while servers start: a cluster exists, but no \
              leader responds, and {why}. If this lasts for minutes, bring the missing servers \
-             back, or run `convene rescue` on your own machine"
+             back, or {}",
+            recovery_advice(facts)
         ),
     )
 }

@@ -29,7 +29,7 @@ pub fn patch_container(view: &View, key: &str, value: &Value) -> String {
 /// would lose the data. During an outage, the Pods are deleted too, because the rollout would
 /// block.
 pub(super) fn with_rollout(view: &View, patch: String) -> String {
-    if !view.objects.keeps_data() {
+    if !view.keeps_data() {
         return commented_out(&format!(
             "# save a snapshot first: the servers lose their data when their Pods are \
              replaced\n\
@@ -58,10 +58,7 @@ pub fn delete_all_pods(view: &View) -> String {
 /// only one, preferring a follower. Returns only a comment if the data would be lost with the
 /// Pods.
 pub fn delete_pods(view: &View, servers: &[&Server]) -> String {
-    if servers.len() < 2
-        || view.writes() == WriteAvailability::Refused
-        || !view.objects.keeps_data()
-    {
+    if servers.len() < 2 || view.writes() == WriteAvailability::Refused || !view.keeps_data() {
         return delete_together(view, servers);
     }
     let mut names: Vec<_> = servers.iter().map(|server| server.name.as_str()).collect();
@@ -135,7 +132,7 @@ pub fn switch_to_parallel(view: &View) -> String {
 /// Returns the command that deletes these Pods at once, or only a comment if the data would be lost
 /// with them.
 pub fn delete_together(view: &View, servers: &[&Server]) -> String {
-    if !view.objects.keeps_data() {
+    if !view.keeps_data() {
         return "# restart the agents inside their containers. Do not delete the Pods, because the \
                 data would be lost"
             .to_owned();

@@ -372,7 +372,8 @@ fn volume_of_the_image_hides_a_pvc_above_it() {
 #[test]
 fn single_server_cannot_lose_its_leader_or_peers() {
     let mut view = example_cluster(1);
-    let container = json!({"name": "consul", "resources": {"limits": {"cpu": "100m"}}});
+    let mut container = view.objects.container.clone();
+    container.resources = typed(json!({"limits": {"cpu": "100m"}}));
     patch_pod(&mut view, 0, json!({"spec": {"containers": [container]}}));
     set_liveness_command(&mut view, &["consul", "operator", "raft", "list-peers"]);
     view.objects.pod_spec.host_network = Some(true);
@@ -458,4 +459,23 @@ fn paused_updates_are_reported_with_their_rescue() {
         reported_checks(&view),
         ["RescueUnfinished", "UpdatesPaused"]
     );
+}
+
+#[test]
+fn running_pod_without_the_templates_volume_is_named_and_never_deleted() {
+    let mut view = example_cluster(3);
+    for number in [1, 2] {
+        patch_pod(
+            &mut view,
+            number,
+            json!({"spec": {"volumes": [{"name": "data", "emptyDir": {}}]}}),
+        );
+    }
+    assert_eq!(reported_checks(&view), ["DataNotPersistent"]);
+    let finding = findings(&view).remove(0).1;
+    assert_eq!(finding.object, "pod/consul-server-1 pod/consul-server-2");
+    assert!(finding.fix.contains("docs/statefulset.md#add-volumes"));
+    for fix in [finding.fix, super::commands::delete_all_pods(&view)] {
+        assert!(!fix.contains("kubectl"), "{fix}");
+    }
 }

@@ -455,6 +455,10 @@ fn fix_waits_for_objects_that_consul_secure_creates() {
     assert!(!advises(&view, "component=secure"));
     add_consul_secure(&mut view);
     assert!(advises(&view, "component=secure"));
+    let logs = super::commands::consul_secure_logs(&view);
+    assert!(!advises(&view, &logs));
+    view.objects.consul_secure_pod = typed(json!({"status": {"phase": "Running"}}));
+    assert!(advises(&view, &logs));
 }
 
 #[test]

@@ -1,9 +1,9 @@
-//! The problems that `doctor` can find.
+//! The problems that `doctor` and `inject` can find.
 
 /// What a check looks for. Several checks can report the same problem with different severities.
 ///
-/// The variant names are the check names that `doctor` prints, so they must not change. `table.rs`
-/// describes each one.
+/// The variant names are printed through `Debug`, so they must not change. Each is described by a
+/// check of `doctor`, or by the reason with the same name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Problem {
     AuthorityEnds,
@@ -22,6 +22,7 @@ pub enum Problem {
     ConfigNotLoaded,
     ConsulTooOld,
     CpuLimit,
+    DataDirUnusable,
     DataDiverged,
     DataNotPersistent,
     DataNotReadable,
@@ -40,6 +41,7 @@ pub enum Problem {
     HeadlessService,
     HostNetworkDns,
     InitMismatch,
+    InvalidConfiguration,
     KubernetesUnavailable,
     LeaderNotTracked,
     LivenessProbe,
