@@ -105,7 +105,13 @@ fn migration_guide_adds_convene_to_a_custom_statefulset() {
     writes.assert_none_lost();
     assert_eq!(writes.fewest_voters(), 3);
 
+    // Where this field exists, the API server gives it a default.
+    let spec = &servers.get("statefulset consul")[0]["spec"];
+    let has_retention_policy = !spec["persistentVolumeClaimRetentionPolicy"].is_null();
     for (reason, fault) in FAULTS {
+        if reason == "ClaimsDeleted" && !has_retention_policy {
+            continue;
+        }
         servers.sh(fault);
         servers.follow_fix(reason, "");
     }

@@ -3,7 +3,7 @@
 //! Network partitions and node failures go through the program that manages the test cluster (see
 //! [`cluster`]). Its `heal` and `up` subcommands undo them.
 
-use super::TestNamespace;
+use super::{TestNamespace, items};
 use crate::command::cluster;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -93,8 +93,11 @@ impl TestNamespace {
     /// Returns the API server's reason for rejecting the eviction.
     pub fn evict(&self, ordinal: usize) -> Result<String, String> {
         let name = self.pod(ordinal);
+        let api: Value = serde_json::from_str(&self.kubectl("get --raw /api/v1")).unwrap();
+        let resource = items(&api["resources"]).find(|it| it["name"] == "pods/eviction");
+        let version = format!("policy/{}", resource.unwrap()["version"].as_str().unwrap());
         let eviction =
-            json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}});
+            json!({"apiVersion": version, "kind": "Eviction", "metadata": {"name": name}});
         let file = self.write_file(&name, &eviction.to_string());
         let namespace = &self.namespace;
         let path = format!("/api/v1/namespaces/{namespace}/pods/{name}/eviction");
