@@ -160,6 +160,7 @@ metadata:
   # annotations stop Argo CD, Helm, Flux, kpt, Config Sync and kapp from pruning the backups.
   {{- $labels := dict "convene.dev/keep" "true" }}
   {{- $annotations := dict
+    "argocd.argoproj.io/compare-options" "IgnoreExtraneous"
     "argocd.argoproj.io/sync-options" "Prune=false,Delete=false"
     "client.lifecycle.config.k8s.io/deletion" "detach"
     "helm.sh/resource-policy" "keep"

@@ -12,6 +12,7 @@ metadata:
     app.kubernetes.io/name: consul
     convene.dev/keep: "true"
   annotations:
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
     client.lifecycle.config.k8s.io/deletion: detach
     helm.sh/resource-policy: keep
