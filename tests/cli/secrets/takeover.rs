@@ -12,6 +12,8 @@ use support::wait::until;
 
 /// The Secrets of a cluster that was set up by `secure.sh`.
 pub const SCRIPT_SECRETS: &str = include_str!("../../fixtures/secrets-of-script.json");
+/// The Secrets that `convene secrets` wrote with ring, in the namespace `default`.
+pub const FORMAT_3_SECRETS: &str = include_str!("../../fixtures/format-3/secrets.json");
 
 /// The SANs of a server certificate with Consul's default datacenter and domain.
 pub const NAMES: [&str; 5] = [
@@ -34,6 +36,21 @@ pub fn is_valid(cluster: &SecretsHarness, names: &[&str], days: u64) -> bool {
         &names,
         time,
     )
+}
+
+/// After a rollback, ring must read these keys. It accepts only PKCS#8 with the public key.
+#[test]
+fn new_keys_have_the_encoding_of_format_3() {
+    // These characters encode the structure's lengths, version and algorithm, up to the secret.
+    let header = |key: String| key.get(..76).map(str::to_owned);
+    let (old, mut new) = (SecretsHarness::new(), SecretsHarness::new());
+    let objects: Value = serde_json::from_str(FORMAT_3_SECRETS).unwrap();
+    new.start_secrets();
+    for name in [CA_SECRET, SERVER_TLS_SECRET] {
+        old.kubernetes.apply(name, objects[name].clone());
+        let actual = until(name, || header(new.value(name, "tls.key")));
+        assert_eq!(Some(actual), header(old.value(name, "tls.key")));
+    }
 }
 
 #[test]

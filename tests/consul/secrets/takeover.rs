@@ -1,7 +1,7 @@
 //! Tests how `convene secrets` adopts existing state: Secrets created by the earlier `secure.sh`
 //! script or by the user, and Consul's configuration.
 
-use crate::cli::secrets::takeover::{NAMES, SCRIPT_SECRETS, is_valid};
+use crate::cli::secrets::takeover::{FORMAT_3_SECRETS, NAMES, SCRIPT_SECRETS, is_valid};
 use serde_json::{Map, Value};
 use support::command::{consul_binary, consul_version};
 use support::secrets::{
@@ -50,6 +50,31 @@ fn secrets_created_by_the_script_are_kept() {
     assert!(is_valid(&cluster, &NAMES, 364) && !is_valid(&cluster, &NAMES, 366));
     let ca = &objects[CA_BUNDLE]["data"]["ca.pem"];
     assert_eq!(cluster.kubernetes.get(CA_BUNDLE)["data"]["ca.pem"], *ca);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn secrets_of_format_3_are_kept_and_their_ca_signs() {
+    let mut cluster = SecretsHarness::new();
+    let mut objects: Map<String, Value> = serde_json::from_str(FORMAT_3_SECRETS).unwrap();
+    for (name, object) in &objects {
+        cluster.kubernetes.apply(name, object.clone());
+    }
+    // The sample's certificate is for another namespace, so convene replaces it.
+    cluster.start_secrets();
+    until("a new certificate", || {
+        is_valid(&cluster, &NAMES, 0).then_some(())
+    });
+    objects.remove(SERVER_TLS_SECRET);
+    cluster.start(&consul_binary());
+    cluster.until_reconciled();
+    for (name, object) in &objects {
+        // From Consul 1.17 on, the token files also get a DNS token.
+        let entries = object["data"].as_object().unwrap();
+        for (key, value) in entries.iter().filter(|(key, _)| *key != "token.hcl") {
+            assert_eq!(cluster.kubernetes.get(name)["data"][key], *value, "{name}");
+        }
+    }
 }
 
 #[test]
