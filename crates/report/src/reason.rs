@@ -119,10 +119,8 @@ reasons! {
     /// the cluster has a leader, enough servers have returned to elect one, or a later recovery was
     /// run on another server.
     RecoveryVoid => Success,
-    /// Consul 1.22 and later can drop recent intentions when a server starts. convene can prevent
-    /// that only if `convene run` starts the agent without `--exec`, a wrapper script, watches,
-    /// script checks or `consul exec`. To do: If you use Consul's service mesh, [use `convene
-    /// run`](../limits.md#entries-that-consul-drops-at-a-start).
+    /// Consul 1.22 and later can drop recent intentions when this server starts. To do: If you use
+    /// the service mesh, [protect them](../limits.md#entries-that-consul-drops-at-a-start).
     StartCanDropEntries => Success,
     /// `--refuse-reads-until-ready` has no effect on this start, so client agents can get wrong
     /// answers from this server for up to 10 s. To do: Remove the cause that the message names, or
@@ -446,10 +444,9 @@ reasons! {
     /// lets the servers with empty volumes vote, and the cluster continues without the writes that
     /// only the lost volumes had. To do: Check whether your applications are missing writes.
     DataLost => NeedsOperator,
-    /// During a recovery, Consul 1.22 and later drops the intentions, proxy registrations and
-    /// configuration entries written since its last snapshot, and convene cannot prevent that on
-    /// this server. To do: Follow the instructions in the message. After the recovery, [restore the
-    /// dropped entries](../recovery.md#intentions-are-missing-after-a-recovery).
+    /// This recovery [drops recent intentions](../limits.md#entries-that-consul-drops-at-a-start).
+    /// To do: Follow the instructions in the message. After the recovery, [restore the dropped
+    /// entries](../recovery.md#intentions-are-missing-after-a-recovery).
     RecoveryDropsEntries => NeedsOperator,
     /// A `peers.json` recovery would crash Consul on every start, because it would replay a chunked
     /// log entry (a large value) that no snapshot covers yet. To do: Follow the instructions in the
