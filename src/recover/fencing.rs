@@ -7,10 +7,9 @@ use crate::lifecycle::context::Context;
 use convene_consul::config::command::is_data_dir_in_use;
 use convene_kubernetes::pod::pvc_for_directory;
 use convene_pod::agent_container;
-use convene_pod::volumes::{is_templated, mounts};
+use convene_pod::volumes::{claim_template_names, is_templated, mounts};
 use convene_report::{Failure, Reason};
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
-use kube::ResourceExt;
 
 /// Fails if the servers mount this volume at another path. Returns a warning if the StatefulSet is
 /// missing or forbidden. Other API errors are left to the code that reads the marker.
@@ -56,8 +55,7 @@ fn warning(why: &str) -> String {
 /// Describes where the agent's container mounts the claim templates. A sidecar may mount them
 /// elsewhere.
 fn templated_mounts(spec: &StatefulSetSpec) -> Vec<String> {
-    let templates = spec.volume_claim_templates.iter().flatten();
-    let claims: Vec<_> = templates.map(ResourceExt::name_any).collect();
+    let claims = claim_template_names(spec);
     spec.template
         .spec
         .iter()

@@ -30,6 +30,7 @@ pub use version::Version;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
 use std::io::{self, ErrorKind};
+use std::path::PathBuf;
 use uuid::fmt::Hyphenated;
 
 /// Returns the value of an environment variable, treating a blank value as unset.
@@ -45,6 +46,12 @@ pub fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         result => result.map(Some),
     }
+}
+
+/// Lists `/proc`, which has a directory for each visible process, among other entries.
+fn proc_entries() -> impl Iterator<Item = PathBuf> {
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.map(|entry| entry.path())
 }
 
 /// Percent-encodes `text` for use as a URL path segment or query value.

@@ -1,6 +1,7 @@
 //! Finds an agent's listen address through `/proc`. The configured address may be a go-sockaddr
 //! template, which only Consul can evaluate.
 
+use crate::proc_entries;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
@@ -74,8 +75,7 @@ impl Listeners {
     pub fn find(port: u16, data_dir: &Path) -> Self {
         let mut ips_by_link = listeners(port);
         let data_dir = fs::canonicalize(data_dir).unwrap_or_else(|_| data_dir.to_owned());
-        let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
-        for process in processes.map(|process| process.path()) {
+        for process in proc_entries() {
             // Skip processes without an `agent` argument, to avoid scanning the file descriptors of
             // every process on the host.
             let command = fs::read(process.join("cmdline")).unwrap_or_default();

@@ -176,7 +176,7 @@ impl Collector {
     async fn read_diagnoses(&self, view: &mut View) {
         let objects = &view.objects;
         join_all(view.servers.iter_mut().map(async |server| {
-            let convene = objects.agent_for(server.pod.as_ref()).convene();
+            let convene = objects.pod_or_template_agent(server.pod.as_ref()).convene();
             let has_convene = server.uses_convene() || convene.path.is_some();
             if !has_convene || server.disk.get().is_none() || server.lacks_agent {
                 return;

@@ -36,6 +36,7 @@ pub use verbs::LogLine;
 /// The timeout of one API request when convene runs in a Pod. Writes get extra time for admission
 /// webhooks: see `request.rs`.
 const TIMEOUT: Duration = Duration::from_secs(3);
+
 /// A failed API request. `name` is the object's name, or the selector of a list.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{verb} {kind} {name}: {message}")]

@@ -33,6 +33,14 @@ pub fn volume_of<'a>(pod: &'a PodSpec, mount: &VolumeMount) -> Option<&'a Volume
     volumes.find(|volume| volume.name == mount.name)
 }
 
+/// Returns the names of the `volumeClaimTemplates`.
+pub fn claim_template_names(stateful_set: &StatefulSetSpec) -> Vec<String> {
+    let templates = stateful_set.volume_claim_templates.iter().flatten();
+    templates
+        .filter_map(|template| template.metadata.name.clone())
+        .collect()
+}
+
 /// Whether a mount's volume comes from one of the `volumeClaimTemplates`.
 pub fn is_templated(stateful_set: &StatefulSetSpec, mount: &VolumeMount) -> bool {
     let mut templates = stateful_set.volume_claim_templates.iter().flatten();

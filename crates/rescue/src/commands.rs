@@ -460,7 +460,10 @@ impl CommandBuilder<'_> {
         let stopped_servers: Vec<_> = lost.iter().cloned().chain(unmatched_addresses).collect();
         // The Pod may run an earlier version, which lacks the name `--lost`.
         let stopped_flag = format!("--stopped={}", stopped_servers.join(","));
-        let convene = view.objects.agent_for(server.pod.as_ref()).convene();
+        let convene = view
+            .objects
+            .pod_or_template_agent(server.pod.as_ref())
+            .convene();
         let data_dir_flag = server.settings.data_dir_flag();
         let exec = ["exec", &server.name, "-c", &container.name, "--"];
         self.kubectl(

@@ -40,6 +40,12 @@ fn assert_start_fails(server: &mut LocalServer, flags: &[&str], cause: LogPatter
     server.kill();
     assert_eq!(logged_causes(server), [cause]);
     assert!(!has_logged(server, Synced));
+    // An agent that exits while it rewrites this file leaves it empty, which would become the cause
+    // of the next failure.
+    let metadata = server.data.join("server_metadata.json");
+    if fs::read(&metadata).is_ok_and(|content| content.is_empty()) {
+        fs::remove_file(metadata).unwrap();
+    }
 }
 
 #[test]

@@ -78,7 +78,7 @@ pub fn diagnose_certificate(tls: &Tls, server_name: &str) -> Option<Failure> {
         None => format!(
             "{}. Issue a new one from the servers' CA, for example with `consul tls cert create \
              -server`",
-            verify_own(tls, &certificates.ca_bundle, identity, server_name).err()?
+            verify_own_certificate(tls, &certificates.ca_bundle, identity, server_name).err()?
         ),
     };
     let message = format!(
@@ -89,7 +89,12 @@ pub fn diagnose_certificate(tls: &Tls, server_name: &str) -> Option<Failure> {
     Some(Failure::new(Reason::CertificateUnusable, message))
 }
 
-fn verify_own(tls: &Tls, ca_bundle: &[u8], identity: &[u8], name: &str) -> Result<(), Error> {
+fn verify_own_certificate(
+    tls: &Tls,
+    ca_bundle: &[u8],
+    identity: &[u8],
+    name: &str,
+) -> Result<(), Error> {
     let verifier = PeerVerifier::new(tls, ca_bundle)?;
     if let [leaf, intermediates @ ..] = &parse_certificates(identity)?[..] {
         let name = ServerName::try_from(name).map_err(tls_error)?;

@@ -33,7 +33,7 @@ impl KeyId {
 /// The settings of a server's agent, merged from its config files and command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
-    /// `None` if it could not be read: see [`Self::data_path`].
+    /// `None` if unknown. [`Self::data_path`] falls back to the default.
     pub data_dir: Option<String>,
     pub node_name: Option<String>,
     pub node_id: Option<String>,
@@ -102,14 +102,17 @@ impl Settings {
         self.data_dir.as_deref().unwrap_or(DEFAULT_DATA_DIR)
     }
 
+    /// Returns the data directory if it is known and absolute.
+    pub fn absolute_data_dir(&self) -> Option<&str> {
+        self.data_dir
+            .as_deref()
+            .filter(|path| path.starts_with('/'))
+    }
+
     /// Returns `--data-dir` for a command of convene, whose earlier versions find the directory
     /// only while the agent runs. A guess or a relative path would override that search.
     pub fn data_dir_flag(&self) -> Option<String> {
-        let path = self
-            .data_dir
-            .as_ref()
-            .filter(|path| path.starts_with('/'))?;
-        Some(format!("--data-dir={path}"))
+        Some(format!("--data-dir={}", self.absolute_data_dir()?))
     }
 
     fn from_config(config: &AgentConfig) -> Self {

@@ -69,7 +69,8 @@ pub fn certificate_rejected(view: &View) -> Option<Finding> {
     Some(Finding::for_stateful_set(view, details.join("\n"), fix))
 }
 
-/// Applies to servers without convene too, so that users can reissue before they adopt it.
+/// Reports certificates that Consul accepts but convene cannot use. It covers servers without
+/// convene too, so that users can reissue before they adopt it.
 pub fn certificate_unsupported(view: &View) -> Option<Finding> {
     let (servers, details): (Vec<_>, Vec<_>) = view
         .servers
@@ -92,7 +93,7 @@ pub fn certificate_unsupported(view: &View) -> Option<Finding> {
                 commands::delete_pods(view, &servers)
             )
         } else {
-            load_certificate_fix(view, &servers)
+            reload_fix(view)
         }
     );
     Some(Finding::for_stateful_set(view, details.join("\n"), fix))
@@ -123,6 +124,11 @@ fn load_certificate_fix(view: &View, suspects: &[&Server]) -> String {
             commands::delete_together(view, suspects)
         );
     }
+    reload_fix(view)
+}
+
+/// Returns the steps that reload every server's certificate without a restart.
+fn reload_fix(view: &View) -> String {
     let reloads = view
         .servers
         .iter()

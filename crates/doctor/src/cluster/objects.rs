@@ -7,7 +7,7 @@ use convene_kubernetes::LogLine;
 use convene_kubernetes::ownership::MarkerOwnership;
 use convene_pod::checks::data_in_image_volume;
 use convene_pod::discovery::{Labels, pod_labels};
-use convene_pod::volumes::{is_temporary, mount_at, mounts, volume_of};
+use convene_pod::volumes::{claim_template_names, is_temporary, mount_at, mounts, volume_of};
 use convene_pod::{Agent, Image, agent_container, arguments, init_container, running_containers};
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::batch::v1::CronJob;
@@ -78,8 +78,7 @@ impl Objects {
         let mut stateful_set = object.spec.unwrap_or_default();
         stateful_set.service_name.take_if(|name| name.is_empty());
         let pod_spec = stateful_set.template.spec.clone().unwrap_or_default();
-        let templates = stateful_set.volume_claim_templates.iter().flatten();
-        let claims: Vec<_> = templates.map(ResourceExt::name_any).collect();
+        let claims = claim_template_names(&stateful_set);
         let mut container = agent_container(&pod_spec, &claims)
             .cloned()
             .unwrap_or_default();
@@ -138,8 +137,7 @@ impl Objects {
 
     /// Returns the names of the StatefulSet's `volumeClaimTemplates`.
     pub fn claim_templates(&self) -> impl Iterator<Item = String> {
-        let templates = self.stateful_set.volume_claim_templates.iter().flatten();
-        templates.map(ResourceExt::name_any)
+        claim_template_names(&self.stateful_set).into_iter()
     }
 
     /// Returns the agent as the manifest shows it, with the data directory of a running agent.
@@ -151,15 +149,15 @@ impl Objects {
 
     /// Returns the agent as a server's Pod shows it, which differs from the template during a
     /// rollout.
-    pub fn agent_in<'a>(&self, pod: &'a Pod) -> Option<Agent<'a>> {
+    pub fn pod_agent<'a>(&self, pod: &'a Pod) -> Option<Agent<'a>> {
         let spec = pod.spec.as_ref()?;
         let container = running_containers(spec).find(|it| it.name == self.container.name)?;
         Some(Agent::read(spec, container, &[]))
     }
 
-    /// Like [`Self::agent_in`], but falls back to the template.
-    pub fn agent_for<'a>(&'a self, pod: Option<&'a Pod>) -> Agent<'a> {
-        pod.and_then(|pod| self.agent_in(pod))
+    /// Like [`Self::pod_agent`], but falls back to the template.
+    pub fn pod_or_template_agent<'a>(&'a self, pod: Option<&'a Pod>) -> Agent<'a> {
+        pod.and_then(|pod| self.pod_agent(pod))
             .unwrap_or_else(|| self.agent())
     }
 

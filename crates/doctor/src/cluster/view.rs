@@ -1,8 +1,7 @@
 //! [`View`], the point-in-time state of a cluster, which all checks and rescue rules read.
 
 use super::objects::Objects;
-use super::server::PodState;
-use super::server::Server;
+use super::server::{PodState, Server};
 use crate::agent::AgentState;
 use crate::kubectl::Kubectl;
 use convene_pod::checks::{Mistake, pod_without_volume};
@@ -94,12 +93,8 @@ impl View {
             .pod
             .as_ref()
             .filter(|_| server.state == PodState::Running)?;
-        let mut agent = self.objects.agent_in(pod)?;
-        let data_dir = server
-            .settings
-            .data_dir
-            .clone()
-            .filter(|path| path.starts_with('/'));
+        let mut agent = self.objects.pod_agent(pod)?;
+        let data_dir = server.settings.absolute_data_dir().map(str::to_owned);
         agent.data_dir = data_dir.or(agent.data_dir);
         pod_without_volume(&agent)
     }

@@ -79,7 +79,7 @@ impl Inspector {
                 container: &container.name,
             };
             let own_pod = server.pod.clone();
-            let manifest = &objects.agent_for(own_pod.as_ref());
+            let manifest = &objects.pod_or_template_agent(own_pod.as_ref());
             session = self
                 .query_container(&shell, server, manifest, session)
                 .await;

@@ -1,6 +1,6 @@
 # Prints the config files of the agent's command in the process `p`, each followed by a form feed.
 # If the entrypoint of Consul's image has yet to run, this includes what it will add, as
-# `AgentCommand::read` does. Another user's environment is unreadable, so the container's stands in.
+# `AgentCommand::read` does. If the environment of `p` is unreadable, this shell's is used.
 variable() { { cat "$p/environ" || cat /proc/$$/environ; } | tr '\0\n' '\n ' | sed -n "s/^$1=//p"; }
 cd "$p/cwd"
 words=$(tr '\0' ' ' <"$p/cmdline")

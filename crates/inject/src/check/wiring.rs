@@ -17,15 +17,15 @@ use serde_json::Value;
 pub(super) fn mistakes(servers: &Servers) -> Vec<Mistake> {
     let mut mistakes = vec![
         missing_separator(servers),
-        deadlock(servers),
-        init_user(servers),
-        new_volume(servers),
+        start_script_deadlock(servers),
+        init_user_mismatch(servers),
+        unwritable_new_volume(servers),
     ];
     // These matter only if a server has peers.
     if !servers.is_single_server() {
         mistakes.extend([
-            selector(servers),
-            advertise_flag(servers),
+            selector_mismatch(servers),
+            conflicting_advertise_flag(servers),
             missing_token(servers),
         ]);
     }
@@ -88,7 +88,7 @@ fn missing_separator(servers: &Servers) -> Option<Mistake> {
 
 /// Warns if discovery has only label selectors that contradict the servers' labels. That is
 /// not a finding of `doctor`, because the selector may be meant for another StatefulSet.
-fn selector(servers: &Servers) -> Option<Mistake> {
+fn selector_mismatch(servers: &Servers) -> Option<Mistake> {
     let labels = pod_labels(&servers.objects.spec);
     let contradicts = |term: &str| {
         term.split_once('=').is_some_and(|(key, value)| {
@@ -120,7 +120,7 @@ fn selector(servers: &Servers) -> Option<Mistake> {
 }
 
 /// Warns about `-advertise` in the init form, where no file of convene can override a flag.
-fn advertise_flag(servers: &Servers) -> Option<Mistake> {
+fn conflicting_advertise_flag(servers: &Servers) -> Option<Mistake> {
     let has_flag = servers.agent.overrides.get("advertise_addr").is_some();
     (servers.agent.form == Form::Init && has_flag && has_services(servers)).then(|| {
         Mistake::new(
@@ -133,7 +133,7 @@ fn advertise_flag(servers: &Servers) -> Option<Mistake> {
 }
 
 /// Warns if `convene init` may be unable to read the files that the agent has written.
-fn init_user(servers: &Servers) -> Option<Mistake> {
+fn init_user_mismatch(servers: &Servers) -> Option<Mistake> {
     let init_user = servers.agent.init()?.user().filter(|user| *user != 0)?;
     let agent_user = servers.agent.user();
     let user = agent_user.map_or("the agent's user".to_owned(), |user| user.to_string());
@@ -151,7 +151,7 @@ fn init_user(servers: &Servers) -> Option<Mistake> {
 
 /// Warns if only the image's entrypoint, which runs after `convene init`, makes a new volume
 /// writable.
-fn new_volume(servers: &Servers) -> Option<Mistake> {
+fn unwritable_new_volume(servers: &Servers) -> Option<Mistake> {
     let pod_context = &servers.pod()["securityContext"];
     let relies_on_chown = servers.agent.user()? != 0
         && servers.container()["securityContext"]["runAsUser"].is_null()
@@ -219,7 +219,7 @@ pub(super) fn stale_grace_period_flag_warning(servers: &Servers) -> Option<Strin
 }
 
 /// Warns if a start script may wait for a Service that `inject` could not change.
-fn deadlock(servers: &Servers) -> Option<Mistake> {
+fn start_script_deadlock(servers: &Servers) -> Option<Mistake> {
     let name = servers.objects.spec.service_name.as_deref()?;
     let is_published = servers
         .objects

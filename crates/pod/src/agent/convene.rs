@@ -111,8 +111,9 @@ impl Agent<'_> {
         values.map(str::to_owned).collect()
     }
 
-    /// Prefers an absolute path, because a script may change its `PATH` or its directory. `install`
-    /// is the container and the directory of `convene init --install`.
+    /// Returns the binary's path in the agent's container. It prefers an absolute path, because a
+    /// script may change its `PATH` or its directory. `install` is the container and the directory
+    /// of `convene init --install`.
     fn convene_path(&self, install: Option<(&Container, &str)>) -> Option<String> {
         let probe = self.container.readiness_probe.as_ref();
         let probe = CommandLine::of_exec(probe.and_then(|probe| probe.exec.as_ref()));

@@ -2,7 +2,7 @@
 
 use super::{AgentCommand, RENDERED_CONFIG, RenderedFile};
 use crate::config::{AgentConfig, DEFAULT_DATA_DIR};
-use crate::env_var;
+use crate::{env_var, proc_entries};
 use nix::unistd::Pid;
 use serde_json::Value;
 use std::ffi::{OsStr, OsString};
@@ -79,6 +79,12 @@ impl RunningAgent {
 }
 
 impl AgentCommand {
+    /// Returns the data directory, or else the default. Symlinks are resolved if it exists.
+    pub(super) fn canonical_data_dir(&self) -> PathBuf {
+        let path = self.config.text("data_dir").unwrap_or(DEFAULT_DATA_DIR);
+        fs::canonicalize(path).unwrap_or_else(|_| path.into())
+    }
+
     /// Parses a running agent's command, and also returns its data directory. If the last argument
     /// is `-hcl=` with the content of convene's rendered config file, convene added it. That
     /// argument contains no user settings, so it is dropped.
@@ -95,9 +101,7 @@ impl AgentCommand {
                 RenderedFile::Skip,
             )
             .ok()?;
-            let data_dir = agent.config.text("data_dir").unwrap_or(DEFAULT_DATA_DIR);
-            let data_dir = fs::canonicalize(data_dir).unwrap_or_else(|_| data_dir.into());
-            Some((data_dir, agent))
+            Some((agent.canonical_data_dir(), agent))
         };
         // Parse the command without its last argument first. In the usual case that convene added
         // the argument, this reads the config files only once, which matters because every exec
@@ -127,8 +131,7 @@ pub(super) fn read_strings(file: &Path) -> Option<Vec<OsString>> {
 
 /// Returns the running agents that persist data.
 pub(super) fn running_agents() -> impl Iterator<Item = RunningAgent> {
-    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
-    processes.filter_map(|entry| RunningAgent::from_process(&entry.path()))
+    proc_entries().filter_map(|process| RunningAgent::from_process(&process))
 }
 
 /// Returns the running agent's data directory and command. `data_dir` selects among several agents

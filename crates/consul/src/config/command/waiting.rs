@@ -2,8 +2,8 @@
 
 use super::running::{RunningAgent, is_in_nested_pid_namespace, read_strings, running_agents};
 use super::{AgentCommand, RenderedFile};
-use crate::config::DEFAULT_DATA_DIR;
 use crate::config::entrypoint::is_entrypoint;
+use crate::proc_entries;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
@@ -31,10 +31,8 @@ pub fn is_data_dir_in_use(path: &Path) -> bool {
 
 /// Returns the data directories of all `convene run` and `convene init` processes.
 fn convene_data_dirs() -> BTreeSet<PathBuf> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries
-        .filter_map(|entry| {
-            let process = entry.path();
+    proc_entries()
+        .filter_map(|process| {
             let words = read_strings(&process.join("cmdline"))?;
             data_dir(&process, agent_words(&words)?.to_vec())
         })
@@ -44,20 +42,26 @@ fn convene_data_dirs() -> BTreeSet<PathBuf> {
 /// Returns the agent's command within convene's. `None` for any other program.
 fn agent_words(words: &[OsString]) -> Option<&[OsString]> {
     let program = Path::new(words.first()?);
-    // Only convene runs under this name. The original script follows its interpreter.
+    // This is convene under the entrypoint's name. For the original script, the first word would be
+    // its interpreter.
     if is_entrypoint(program) {
         return Some(words);
     }
+    if !program.ends_with("convene") {
+        return None;
+    }
     let separator = words.iter().position(|word| word == "--")?;
-    words
-        .get(separator + 1..)
-        .filter(|_| program.ends_with("convene"))
+    words.get(separator + 1..)
 }
 
 /// Reads an agent's command as `convene run` does in that process, whose start script may have set
 /// other environment variables than this one has.
 fn data_dir(process: &Path, words: Vec<OsString>) -> Option<PathBuf> {
-    // Another user's environment is unreadable, so the container's stands in.
+    // A host's `/proc` also lists the processes of its containers, which have their own paths.
+    if is_in_nested_pid_namespace(process) {
+        return None;
+    }
+    // The environment of another user's process is unreadable, so fall back to this process's.
     let variables = read_strings(&process.join("environ"))
         .or_else(|| read_strings(Path::new("/proc/self/environ")))
         .unwrap_or_default();
@@ -70,8 +74,5 @@ fn data_dir(process: &Path, words: Vec<OsString>) -> Option<PathBuf> {
     };
     let directory = fs::read_link(process.join("cwd")).ok();
     let command = AgentCommand::read_in(words, directory, &env_var, RenderedFile::Skip).ok()?;
-    let path = Path::new(command.config.text("data_dir").unwrap_or(DEFAULT_DATA_DIR));
-    // A host's `/proc` also lists the processes of its containers, which have their own paths.
-    (command.persists_data && !is_in_nested_pid_namespace(process))
-        .then(|| fs::canonicalize(path).unwrap_or_else(|_| path.to_owned()))
+    command.persists_data.then(|| command.canonical_data_dir())
 }
