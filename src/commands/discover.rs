@@ -41,7 +41,7 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
     // from the state file, unless `--discover` overrides them.
     if let Some(state) = agent.state.filter(|state| state.discovery.is_some())
         && agent.command.is_some()
-        && args.discovery.discover.is_empty()
+        && args.discovery.sources().is_empty()
     {
         problems.extend(diagnose_agent(&context, &discovery, &state).await);
     }

@@ -39,6 +39,14 @@ pub struct DiscoveryArgs {
     pub nameserver: Vec<SocketAddr>,
 }
 
+impl DiscoveryArgs {
+    /// Returns the values of `--discover`, except [empty lists](Source::is_empty).
+    pub fn sources(&self) -> Vec<Source> {
+        let sources = self.discover.iter().filter(|source| !source.is_empty());
+        sources.cloned().collect()
+    }
+}
+
 #[derive(Debug, Default, Args)]
 pub struct StartArgs {
     #[command(flatten)]

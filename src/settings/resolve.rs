@@ -136,7 +136,14 @@ impl Resolved {
             advertise => advertise,
         };
         let has_stateful_set = role == Role::Server && ordinal.is_some();
-        let (sources, has_unresolved_joins) = sources(&args.discover, &agent, has_stateful_set);
+        let (sources, has_unresolved_joins) = sources(&args.sources(), &agent, has_stateful_set);
+        if args.discover.iter().any(Source::is_empty) {
+            warnings.push(
+                "ignoring --discover=static: because it lists no host: check for an unset \
+                 environment variable"
+                    .to_owned(),
+            );
+        }
         warnings.extend(
             sources
                 .iter()

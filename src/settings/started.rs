@@ -58,7 +58,7 @@ impl StartedAgent {
         config.keep_node_name(env);
         if let Some(discovery) = &state.discovery {
             config.expect = discovery.expect;
-            if args.discover.is_empty() {
+            if args.sources().is_empty() {
                 let sources = discovery.sources.iter();
                 config.sources = sources.filter_map(|source| source.parse().ok()).collect();
             }

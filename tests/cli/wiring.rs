@@ -178,6 +178,31 @@ fn unreachable_kubernetes_api_is_the_cause_of_the_wait() {
 }
 
 #[test]
+fn empty_list_of_hosts_does_not_replace_retry_join() {
+    let peer = LocalServer::new("consul-server-1");
+    serve_peer(peer.ip, healthy(&peer));
+    let mut server = fake("");
+    let mut command = agent(&server);
+    command.push(format!("-retry-join={}", peer.ip));
+    let options = ["--expect=3", "--discover=static:", "--discover=static:,"];
+    assert_eq!(init(&mut server, &options, &command), 0);
+    assert!(
+        server.rendered_config()["bootstrap_expect"]
+            .as_u64()
+            .is_none_or(|count| count == 0)
+    );
+    assert_eq!(
+        server.count_mentioning("ConfigurationUnclear", "--discover"),
+        1
+    );
+    // `discover` falls back to the sources that `init` has saved.
+    let output = server
+        .convene(["discover", "--discover=static:"])
+        .bounded_output();
+    assert!(output.unwrap().status.success());
+}
+
+#[test]
 fn init_warns_if_its_pod_does_not_load_the_rendered_config() {
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
     let spec = json!({

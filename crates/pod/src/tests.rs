@@ -236,6 +236,18 @@ fn nesting_exhausts_neither_stack_nor_memory() {
 }
 
 #[test]
+fn agent_with_a_claim_is_preferred_to_a_client_sidecar() {
+    let container = |name, volume| {
+        let mounts = json!([{"name": volume, "mountPath": "/consul/data"}]);
+        json!({"name": name, "image": "consul", "args": ["agent"], "volumeMounts": mounts})
+    };
+    let pod = json!({"containers": [container("client", "scratch"), container("server", "data")]});
+    let pod: PodSpec = serde_json::from_str(&pod.to_string()).unwrap();
+    let claims = ["data".to_owned()];
+    assert_eq!(agent_container(&pod, &claims).unwrap().name, "server");
+}
+
+#[test]
 fn native_sidecar_can_run_the_agent() {
     for (policy, expected) in [(Some("Always"), "consul"), (None, "app")] {
         let agent = pod(
@@ -331,5 +343,30 @@ fn init_container_and_agent_must_agree() {
             expected,
             "{init_flags} | {agent}"
         );
+    }
+}
+
+#[test]
+fn empty_list_of_hosts_is_not_a_source() {
+    for (discover, expected) in [
+        ("static:$(PEERS)", "joined"),
+        ("static: ,", "joined"),
+        ("static:;dns:a", "dns:a"),
+        ("static:$UNKNOWN", "static:$UNKNOWN"),
+    ] {
+        let flag = format!("--discover={discover}");
+        let command = [
+            "convene",
+            "run",
+            &flag,
+            "--",
+            "consul",
+            "agent",
+            "-retry-join=joined",
+        ];
+        let fields = json!({"command": command, "env": [{"name": "PEERS"}]});
+        let pod = pod(fields, json!([]));
+        let agent = Agent::read(&pod, &pod.containers[0], &[]);
+        assert_eq!(agent.sources(), [expected], "{discover}");
     }
 }

@@ -79,6 +79,12 @@ impl Source {
         }
     }
 
+    /// Whether this is a list without hosts, as from `static:$PEERS` if that variable is unset. It
+    /// must count as not given, or a server would conclude that it has no peers.
+    pub fn is_empty(&self) -> bool {
+        matches!(self, Self::Hosts(hosts) if hosts.is_empty())
+    }
+
     pub fn hosts(&self) -> &[Host] {
         if let Self::Hosts(hosts) = self {
             hosts

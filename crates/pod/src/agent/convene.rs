@@ -4,6 +4,7 @@ use super::{Agent, Form};
 use crate::command::{CommandLine, arguments};
 use crate::values::{self, ProbePort};
 use crate::volumes::{locate, mounts};
+use convene_consul::config::source::Source;
 use k8s_openapi::api::core::v1::Container;
 use std::path::Path;
 use std::time::Duration;
@@ -16,7 +17,7 @@ const BINARY: &str = "convene";
 pub struct Convene {
     /// The path of the binary in the agent's container, if the manifest shows it.
     pub path: Option<String>,
-    /// The values of `--discover`, which may contain variables.
+    /// The values of `--discover`, except empty lists. They may contain variables.
     pub discover: Vec<String>,
     /// The value of `--expect`, if it is a number.
     pub expect: Option<u32>,
@@ -74,9 +75,11 @@ impl Agent<'_> {
             &self.command
         };
         let install = start_option("install").pop();
+        let mut discover = start_option("discover");
+        discover.retain(|text| !text.parse().is_ok_and(|source: Source| source.is_empty()));
         Convene {
             path: self.convene_path(install.as_deref().map(|it| (starter.container, it))),
-            discover: start_option("discover"),
+            discover,
             expect: Setting::parse(&start_option("expect"), values::expect)
                 .get()
                 .flatten(),
