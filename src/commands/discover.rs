@@ -13,6 +13,7 @@ use convene_kubernetes::Kube;
 use convene_network::dns::Dns;
 use convene_report::{Failure, Reason};
 use convene_rules::discovery::{Discovery, Peer};
+use convene_rules::monitor::state::unauthorized_failure;
 use convene_rules::volume::PersistedState;
 use serde_json::json;
 use std::process::ExitCode;
@@ -64,10 +65,7 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
         }
         Output::Json => {
             let peers: Vec<_> = discovery.peers.iter().map(as_json).collect();
-            let problems: Vec<_> = problems
-                .iter()
-                .map(|problem| json!({"reason": problem.reason.to_string(), "message": problem.message}))
-                .collect();
+            let problems: Vec<_> = problems.iter().map(problem_as_json).collect();
             let report = json!({
                 "peers": peers,
                 "failures": discovery.failures,
@@ -161,5 +159,13 @@ fn as_json(peer: &Peer) -> serde_json::Value {
         "message": peer.status.to_string(),
         "leader": view.and_then(|view| view.leader),
         "raft_peers": view.map(|view| &view.raft_peers),
+    })
+}
+
+fn problem_as_json(problem: &Failure) -> serde_json::Value {
+    json!({
+        "reason": problem.reason.to_string(),
+        "message": problem.message,
+        "unauthorized": *problem == unauthorized_failure(),
     })
 }

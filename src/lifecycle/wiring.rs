@@ -20,10 +20,16 @@ use convene_kubernetes::Error;
 use convene_kubernetes::stateful_set::{lock_name, marker_name};
 use convene_report::{Failure, Reason};
 use convene_rules::discovery::{Discovery, Peer, PeerStatus};
+use convene_rules::monitor::state::unauthorized_failure;
 use futures_util::future::join_all;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// How long to wait before confirming a 401. A single one can occur while a token is renewed.
+const UNAUTHORIZED_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The ports that users mistake for the LAN gossip port, with their defaults.
 const OTHER_PORTS: [(&str, u16); 6] = [
@@ -145,13 +151,20 @@ pub async fn api_unavailable(context: &DisklessContext) -> Option<Failure> {
     {
         return Some(problem);
     }
-    let Err(error @ Error::Failed(_)) = context.kube.get::<Pod>(context.config.pod_name()).await
-    else {
-        return None;
-    };
+    let pod_name = context.config.pod_name();
+    let mut error = context.kube.get::<Pod>(pod_name).await.err()?;
+    if error.is_unauthorized() {
+        sleep(UNAUTHORIZED_RETRY_DELAY).await;
+        error = context.kube.get::<Pod>(pod_name).await.err()?;
+    }
+    match error {
+        Error::Unauthorized(_) => return Some(unauthorized_failure()),
+        Error::Failed(_) => {}
+        _ => return None,
+    }
     let message = format!(
         "this Pod cannot use the Kubernetes API: {error}. If a NetworkPolicy restricts egress, \
-         allow the address and port that `kubectl get endpoints kubernetes -n default` shows"
+         allow the address and port that `kubectl get endpointslices kubernetes -n default` shows"
     );
     Some(Failure::new(Reason::KubernetesUnavailable, message))
 }

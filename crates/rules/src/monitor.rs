@@ -446,6 +446,7 @@ fn warnings(state: &MonitorState) -> Vec<Failure> {
             .token_problem_for(TOKEN_CREATION_TIMEOUT)
             .cloned(),
     );
+    warnings.extend(state.api_access.warning());
     warnings.extend(read_limit::warning(state));
     if disk.space() == DiskSpace::Full {
         let message = "the volume is almost full, so Consul may be unable to write its Raft log";

@@ -21,6 +21,7 @@ use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason, error_chain};
 use convene_rules::monitor::failover::{CONNECT_INTERVAL, Failover};
 use convene_rules::monitor::schedule::Task;
+use convene_rules::monitor::state::ApiResponse;
 use futures_util::future::join_all;
 use kube::ResourceExt;
 use std::net::IpAddr;
@@ -94,15 +95,21 @@ impl Monitor {
     }
 
     /// Reads the auto-repair annotation from convene's own Pod. If that fails, the last value stays
-    /// in effect. This read also reveals whether the Pod has dropped out of its Service.
+    /// in effect. This read also reveals whether the Pod has dropped out of its Service, or
+    /// has lost its access to the API.
     async fn read_auto_repair_annotation(&self) {
         let own_pod = match self.context.pod.read().await {
             Ok(PodStatus::Present(own_pod)) => own_pod,
             Err(error) if error.is_forbidden() => {
+                self.state().record_api_response(ApiResponse::Forbidden);
                 return self.state().auto_repair.record_forbidden();
+            }
+            Err(Error::Unauthorized(_)) => {
+                return self.state().record_api_response(ApiResponse::Unauthorized);
             }
             Ok(PodStatus::Gone | PodStatus::Replaced) | Err(_) => return,
         };
+        self.state().record_api_response(ApiResponse::Allowed);
         let value = pod::annotation(&own_pod, AUTO_REPAIR);
         if !self.state().auto_repair.record_annotation(value) {
             return;

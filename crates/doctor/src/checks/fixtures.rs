@@ -400,6 +400,7 @@ pub fn set_diagnosis(view: &mut View, reason: &str) {
         server.diagnoses = Some(vec![Diagnosis {
             reason: reason.to_owned(),
             message: "the fix".to_owned(),
+            is_unauthorized: false,
         }]);
     }
 }

@@ -61,7 +61,15 @@ pub fn api_unavailable_while_healthy(view: &View) -> Option<Finding> {
     if !all_report_leader(view) {
         return None;
     }
-    reported_by_servers(view, Reason::KubernetesUnavailable)
+    let mut finding = reported_by_servers(view, Reason::KubernetesUnavailable)?;
+    let mut diagnoses = view
+        .servers
+        .iter()
+        .flat_map(|server| diagnoses(view, server));
+    if diagnoses.any(|diagnosis| diagnosis.is_unauthorized) {
+        finding.fix = commands::renew_service_account_tokens(view);
+    }
+    Some(finding)
 }
 
 /// Reports `OrderedReady` while it keeps Kubernetes from creating the remaining Pods.

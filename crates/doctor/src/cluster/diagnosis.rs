@@ -9,6 +9,10 @@ pub struct Diagnosis {
     pub reason: String,
     /// Describes the problem and how to fix it.
     pub message: String,
+    /// Whether the problem is that the Kubernetes API rejects the Pod's token. Only `convene
+    /// discover` reports this.
+    #[serde(default, rename = "unauthorized")]
+    pub is_unauthorized: bool,
 }
 
 impl Diagnosis {
@@ -22,6 +26,7 @@ impl Diagnosis {
             return Some(Self {
                 reason: field("cause").or(field("reason"))?,
                 message: field("message")?,
+                is_unauthorized: false,
             });
         }
         let (message, fields) = line.split_once(" WARN ")?.1.split_once(" reason=")?;
@@ -31,6 +36,7 @@ impl Diagnosis {
         Some(Self {
             reason: cause.unwrap_or(reason).to_owned(),
             message: message.to_owned(),
+            is_unauthorized: false,
         })
     }
 }
@@ -59,6 +65,7 @@ mod tests {
             let expected = expected.map(|reason| Diagnosis {
                 reason: reason.to_owned(),
                 message: "a b".to_owned(),
+                is_unauthorized: false,
             });
             assert_eq!(Diagnosis::from_log_line(line), expected, "{line}");
         }

@@ -5,6 +5,7 @@
 //! [`MonitorState`]. All times are relative to the moment convene began to prepare this run.
 
 mod agent;
+mod api_access;
 mod disk;
 mod probes;
 mod read_limit;
@@ -13,6 +14,7 @@ mod restart;
 mod voter;
 
 pub use agent::AgentHealth;
+pub use api_access::{ApiAccess, ApiResponse, unauthorized_failure};
 pub use disk::{DiskHealth, DiskSpace, FAST_DISK_MAX_WAIT};
 pub use probes::log_stalled_failure;
 pub use read_limit::{ReadLimit, ReadResponse};
@@ -43,6 +45,7 @@ pub struct MonitorState {
     pub read_limit: ReadLimit,
     pub restart: RestartGate,
     pub auto_repair: AutoRepair,
+    pub api_access: ApiAccess,
     serving: Serving,
     schedule: Schedule,
     now: Duration,
@@ -120,6 +123,13 @@ impl MonitorState {
     /// Records why Consul denies convene's requests, or `None` if it did not deny the last one.
     pub fn record_token_check(&mut self, problem: Option<Failure>) {
         self.voter.record_token_check(self.now, problem);
+    }
+
+    /// Ignored for a client, whose shutdown does not need the Kubernetes API.
+    pub fn record_api_response(&mut self, response: ApiResponse) {
+        if !self.agent.is_client() {
+            self.api_access.record(self.now, response);
+        }
     }
 
     /// Records whether requests reach the leader. `is_leader_untracked` means that they fail

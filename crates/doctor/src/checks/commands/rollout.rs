@@ -121,6 +121,20 @@ pub fn rollout(view: &View, action: &str) -> String {
     )
 }
 
+/// Returns the rollout that gives each server a new token. It runs only if the ServiceAccount
+/// exists, because Kubernetes could otherwise not replace the first Pod that it deletes.
+pub fn renew_service_account_tokens(view: &View) -> String {
+    let account = view.objects.agent().pod.service_account_name.clone();
+    let account = account.as_deref().unwrap_or("default");
+    let get = kubectl(view, &format!("get serviceaccount {account}"));
+    let commands = format!(
+        "# do this before any scale-down. If the ServiceAccount is missing, create it first\n\
+         {get} && {}",
+        rollout(view, "restart")
+    );
+    with_rollout(view, commands)
+}
+
 /// Sets `podManagementPolicy`. The field is immutable, so this replaces the StatefulSet, but not
 /// its Pods.
 pub fn switch_to_parallel(view: &View) -> String {

@@ -128,7 +128,16 @@ fn unavailable_api_is_only_a_warning_in_a_healthy_cluster() {
     set_diagnosis(&mut view, "KubernetesUnavailable");
     let severities = severities(&view, "KubernetesUnavailable");
     assert_eq!(severities, [crate::checks::Severity::Warning]);
-    assert!(!advises(&view, "delete pod"));
+    assert!(!advises(&view, "delete pod") && !advises(&view, "rollout restart"));
+}
+
+#[test]
+fn rejected_service_account_token_is_fixed_by_a_rollout() {
+    let mut view = example(RUN, &[]);
+    let problem = json!({"reason": "KubernetesUnavailable", "message": "", "unauthorized": true});
+    view.servers[1].diagnoses = Some(vec![typed(problem)]);
+    assert_eq!(reported_checks(&view), ["KubernetesUnavailable"]);
+    assert!(advises(&view, "get serviceaccount") && advises(&view, "rollout restart"));
 }
 
 #[test]
