@@ -234,8 +234,7 @@ impl Config {
 
     /// Returns the name of the Secret that holds the ACL bootstrap token in HashiCorp's Helm chart,
     /// if convene may need that token. A Job in the chart creates the Secret once there is a
-    /// leader. The release name is taken from the StatefulSet, which the chart names
-    /// `<release>-server`.
+    /// leader.
     pub fn bootstrap_token_secret(&self, consul: &AgentClient) -> Option<String> {
         let acl_setting = self.agent.acls_enabled();
         // If `acl.enabled` is not set, a config file that convene could not read may still set it.
@@ -243,6 +242,12 @@ impl Config {
         if !may_need_token {
             return None;
         }
+        self.bootstrap_token_secret_name()
+    }
+
+    /// The name that HashiCorp's chart gives that Secret. The release name is taken from the
+    /// StatefulSet, which the chart names `<release>-server`.
+    pub fn bootstrap_token_secret_name(&self) -> Option<String> {
         let stateful_set = &self.ordinal.as_ref()?.stateful_set;
         let release = stateful_set.strip_suffix("-server")?;
         Some(format!("{release}-bootstrap-acl-token"))

@@ -11,7 +11,7 @@ use crate::settings::{Advertise, Config, Resolved};
 use crate::volume::{DataDir, create};
 use convene_consul::AgentClient;
 use convene_consul::config::command::RunningAgent;
-use convene_consul::credentials::{self, TokenSource};
+use convene_consul::credentials::{self, SharedToken, TokenSource};
 use convene_kubernetes::events::Events;
 use convene_kubernetes::{Error, Kube, pod};
 use convene_network::dns::Dns;
@@ -25,8 +25,13 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
 use tokio::sync::{OnceCell, watch};
+use tokio::time::timeout;
 use tracing::info;
+
+/// How long the test of the bootstrap token may delay a shutdown if the agent hangs.
+const TOKEN_TEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A [`Context`] whose data directory is hidden, for code that must not block on a hung disk. Every
 /// context coerces to this type.
@@ -153,15 +158,36 @@ impl<Volume: ?Sized> Context<Volume> {
     /// from the Secret of HashiCorp's Helm chart.
     pub async fn agent_client(&self) -> AgentClient {
         let mut consul = self.consul.clone();
-        if let Some(name) = self.config.bootstrap_token_secret(&consul)
-            && let Ok(Some(secret)) = self.kube.get::<Secret>(&name).await
-        {
-            let token = secret
-                .data
-                .and_then(|mut data| String::from_utf8(data.remove("token")?.0).ok());
-            consul.token = token.map(|token| TokenSource::Inline(credentials::Secret(token)));
+        if self.config.bootstrap_token_secret(&consul).is_some() {
+            let token = self.read_bootstrap_token().await;
+            consul.token = token.map(SharedToken::new).map(TokenSource::Shared);
         }
         consul
+    }
+
+    /// Reads the bootstrap token again if Consul no longer knows it, as after a rotation. Keeps a
+    /// token that the user has provided, and keeps the old one if the Secret yields none. Callers
+    /// limit the rate: the monitor calls this only when its periodic test of the token fails, and a
+    /// shutdown calls it once.
+    pub async fn reload_token_if_unknown(&self) {
+        let Some(TokenSource::Shared(shared)) = &self.consul.token else {
+            return;
+        };
+        if let Ok(Err(error)) = timeout(TOKEN_TEST_TIMEOUT, self.consul.agent_self()).await
+            && error.is_unknown_token()
+            && let Some(token) = self.read_bootstrap_token().await
+            && token != shared.get()
+        {
+            shared.set(token);
+            info!("using the new ACL bootstrap token from its Secret");
+        }
+    }
+
+    async fn read_bootstrap_token(&self) -> Option<credentials::Secret> {
+        let name = self.config.bootstrap_token_secret_name()?;
+        let secret = self.kube.get::<Secret>(&name).await.ok()??;
+        let token = String::from_utf8(secret.data?.remove("token")?.0).ok()?;
+        (!token.trim().is_empty()).then_some(credentials::Secret(token))
     }
 
     /// Adds this Pod to its per-Pod Service, from which an earlier shutdown may have removed it.

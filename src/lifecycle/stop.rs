@@ -227,6 +227,7 @@ impl<'a> Shutdown<'a> {
             }
         };
         let state = context.state();
+        context.reload_token_if_unknown().await;
         let agent = context.agent_client().await;
         let local = LocalAgent::new(&context.config, &agent, state.advertise);
         let external_voters = if found.may_be_teardown(&state) {

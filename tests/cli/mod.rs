@@ -1,6 +1,7 @@
 //! Tests that run the `convene` binary against fake agents and mock servers. They need no Consul.
 
 mod check;
+mod credentials;
 mod deadline;
 mod discover;
 mod doctor;

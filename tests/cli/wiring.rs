@@ -32,7 +32,7 @@ fn not_bootstrapped() -> Value {
 }
 
 /// Starts a process that has the agent's command line. Returns the address for a mock of its API.
-fn start_agent_process(server: &mut LocalServer, command: &[String]) -> SocketAddr {
+pub fn start_agent_process(server: &mut LocalServer, command: &[String]) -> SocketAddr {
     // `sh` runs the script that its first argument, `agent`, names.
     fs::write(server.file("agent"), "sleep 600; exit").unwrap();
     let mut shell = Command::new("sh");

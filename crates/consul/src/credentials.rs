@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 
 /// A sensitive string, such as an ACL token or a private key. Its `Debug` output is redacted.
 /// Unrelated to the Kubernetes resource of the same name.
@@ -15,13 +16,36 @@ use std::path::{Path, PathBuf};
 pub struct Secret(pub String);
 
 /// The source of an ACL token.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone)]
 pub enum TokenSource {
     /// The token itself, from `CONSUL_HTTP_TOKEN`.
     Inline(Secret),
     /// `CONSUL_HTTP_TOKEN_FILE`. The file is read on every request, because it may be created or
     /// replaced at any time.
     File(PathBuf),
+    /// A token from a Kubernetes Secret, which may be read again after a rotation.
+    Shared(SharedToken),
+}
+
+/// A token that can be replaced in all clones of a client.
+#[derive(Debug, Clone)]
+pub struct SharedToken(Arc<Mutex<Secret>>);
+
+impl SharedToken {
+    pub fn new(token: Secret) -> Self {
+        Self(Arc::new(token.into()))
+    }
+
+    pub fn get(&self) -> Secret {
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+
+    pub fn set(&self, token: Secret) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = token;
+    }
 }
 
 /// TLS client settings. The files are read on every request, because they may be rotated at any
@@ -86,6 +110,7 @@ pub(crate) fn file_error(path: &Path, reason: String) -> Error {
 pub(crate) fn load_token(token: &TokenSource) -> Result<Option<Secret>, Error> {
     let text = match token {
         TokenSource::Inline(secret) => secret.0.clone(),
+        TokenSource::Shared(shared) => shared.get().0,
         TokenSource::File(path) => match std::fs::read_to_string(path) {
             Ok(text) => text,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),

@@ -39,6 +39,9 @@ impl Monitor {
             Task::QueryCatalog => self.query_catalog().await,
             Task::QueryToken => {
                 let problem = wiring::diagnose_token(&self.context.agent_client().await).await;
+                if problem.is_some() {
+                    self.context.reload_token_if_unknown().await;
+                }
                 self.state().record_token_check(problem);
             }
             Task::QueryReadLimit => read_limit::query(self).await,

@@ -148,8 +148,7 @@ async fn check_membership(
         promotion::check(data)?;
     }
     let hint = if denial.is_unknown_token() {
-        "Consul does not know convene's ACL token: after you restore a snapshot, only the \
-         tokens in that snapshot are valid"
+        "Consul does not know convene's ACL token: it was deleted, or a restored snapshot lacks it"
     } else {
         "convene needs a token with operator:read to check whether this server votes"
     };
