@@ -7,8 +7,11 @@ use convene_report::metrics::METRICS;
 use hyper::{Request, StatusCode};
 use k8s_openapi::api::core::v1::Pod;
 use kube::Resource;
+use kube::client::Body;
 use kube::core::request::Error::BuildRequest;
+use kube::core::response::{Status, reason};
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use std::borrow::Cow;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
@@ -20,6 +23,8 @@ pub(super) const API_SERVER: &str = "";
 const API_STARTUP_PERIOD: Duration = Duration::from_secs(60);
 /// The status codes of an API server that is overloaded or restarting.
 const RETRYABLE_CODES: [u16; 3] = [429, 503, 504];
+/// The `reason` that [`parse_error`] gives to the JSON error of a gateway.
+const GATEWAY_ERROR: &str = "GatewayError";
 /// The shortened timeout for a target whose last request timed out. Without it, each request in a
 /// series to an unresponsive target would block for the full timeout.
 const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_millis(300);
@@ -199,6 +204,14 @@ impl Kube {
         let request_error = |message| call.error(code, message);
         let error = match result {
             Ok(Ok(body)) => return Ok(body),
+            // A gateway's 403, 404 or 409 says nothing about the object or the permissions.
+            Ok(Err(kube::Error::Api(status))) if status.reason == GATEWAY_ERROR => {
+                let server = self.describe_server();
+                Error::Failed(request_error(format!(
+                    "{server} returned {}",
+                    status.message
+                )))
+            }
             Ok(Err(kube::Error::Api(status))) if call.may_be_missing && status.is_not_found() => {
                 return Err(Error::Missing {
                     name: name.to_owned(),
@@ -276,7 +289,7 @@ impl Kube {
     ) -> kube::Result<String> {
         let mut backoff = INITIAL_BACKOFF;
         loop {
-            let result = self.client.request_text(request.clone()).await;
+            let result = self.send_once(request).await;
             match &result {
                 Err(kube::Error::Api(status))
                     if self.retry == Retry::Backoff
@@ -290,6 +303,39 @@ impl Kube {
             }
         }
     }
+
+    /// Like kube's `request_text`, which mistakes any JSON object for a `Status` and then discards
+    /// the response's status code.
+    async fn send_once(&self, request: &Request<Vec<u8>>) -> kube::Result<String> {
+        let response = self.client.send(request.clone().map(Body::from)).await?;
+        let code = response.status();
+        let body = response.into_body().collect_bytes().await?;
+        let text = String::from_utf8(body.to_vec()).map_err(kube::Error::FromUtf8)?;
+        if code.is_client_error() || code.is_server_error() {
+            return Err(kube::Error::Api(parse_error(code.as_u16(), &text).boxed()));
+        }
+        Ok(text)
+    }
+}
+
+/// Parses the body of an error response. The API server sends a `Status` or plain text, so any
+/// other JSON object comes from a gateway in front of it.
+fn parse_error(code: u16, body: &str) -> Status {
+    let Ok(Value::Object(fields)) = serde_json::from_str(body) else {
+        return Status::failure(body.trim(), "").with_code(code);
+    };
+    let field = |name| fields.get(name).and_then(Value::as_str);
+    if let Ok(status) = serde_json::from_str::<Status>(body)
+        && (field("kind") == Some("Status")
+            || status.code == code && reason::is_known(&status.reason))
+    {
+        return status;
+    }
+    let message = match field("message").or(field("error")) {
+        Some(details) => format!("HTTP {code}: {details}"),
+        None => format!("HTTP {code}"),
+    };
+    Status::failure(&message, GATEWAY_ERROR).with_code(code)
 }
 
 /// Returns the `Retry-After` delay that the API server requested, if any.

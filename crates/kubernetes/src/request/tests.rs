@@ -1,7 +1,7 @@
 use super::*;
 use crate::{Destination, transport};
 use futures_util::StreamExt;
-use k8s_openapi::api::core::v1::{Node, Secret};
+use k8s_openapi::api::core::v1::{ConfigMap, Node, Secret};
 use kube::{Config, ResourceExt};
 use serde_json::json;
 use std::io::{BufRead, BufReader, Write};
@@ -226,6 +226,59 @@ async fn not_found_means_no_such_object_only_for_a_namespaced_get() {
     let kube = Mock::start(|_, _| response(404, "", r#"{"code": 404, "reason": "Gone"}"#))
         .client(Retry::Never);
     assert!(kube.get::<Pod>("a").await.is_err());
+}
+
+#[tokio::test]
+async fn json_error_of_a_gateway_only_fails_the_request() {
+    // The object's name, such as `404-1`, gives the status code and the index of the body.
+    fn gateway(_: usize, request: &str) -> String {
+        let name = request.split(['/', ' ', '?']).nth(7).unwrap();
+        let (code, index) = name.split_once('-').unwrap();
+        let code: u16 = code.parse().unwrap();
+        let bodies = [
+            json!({"error": "no route"}),
+            json!({"code": code, "message": "no route"}),
+            json!({"code": code, "reason": "No Route"}),
+            json!({"status": code, "error": "no route"}),
+            json!({"reason": "NotFound"}),
+        ];
+        response(
+            code,
+            "",
+            &bodies[index.parse::<usize>().unwrap()].to_string(),
+        )
+    }
+    let kube = Mock::start(gateway).client(Retry::Never);
+    for code in [401, 403, 404, 409, 429, 503] {
+        for index in 0..5 {
+            let name = format!("{code}-{index}");
+            let mut marker = ConfigMap::default();
+            marker.metadata.name = Some(name.clone());
+            marker.metadata.resource_version = Some("1".to_owned());
+            let (read, write) = (
+                kube.get::<ConfigMap>(&name).await,
+                kube.write(&marker).await,
+            );
+            for error in [read.err(), write.err()] {
+                assert!(
+                    matches!(&error, Some(Error::Failed(it))
+                        if it.status == Some(code) && it.message.contains(&format!("HTTP {code}"))),
+                    "{name}: {error:?}"
+                );
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn json_error_of_an_overloaded_gateway_is_retried() {
+    let mock = Mock::start(|number, _| match number {
+        0 => response(503, "", r#"{"error": "upstream unavailable"}"#),
+        1 => response(429, "", r#"{"message": "rate limit exceeded"}"#),
+        _ => response(200, "", "{}"),
+    });
+    let pod = mock.client(Retry::Backoff).get::<Pod>("a").await;
+    assert!(pod.unwrap().is_some());
 }
 
 #[tokio::test]
