@@ -17,6 +17,12 @@ use convene_rules::monitor::state::unauthorized_failure;
 use convene_rules::volume::PersistedState;
 use serde_json::json;
 use std::process::ExitCode;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The time for all DNS lookups together. `convene doctor` waits 20 s for this command, which an
+/// unresponsive nameserver would use up with a single name and its search domains.
+const DNS_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
     let mut agent = find_agent(&args.data_dir);
@@ -25,7 +31,8 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
     let resolved = agent.resolve_for_discovery(&args.discovery, &agent.environment());
     log_config_warnings(&resolved);
     let kube = KubeApi(Kube::new(resolved.config.namespace(), true).await);
-    let dns = Dns::for_cli(resolved.config.nameservers());
+    let dns =
+        Dns::for_cli(resolved.config.nameservers()).with_deadline(Instant::now() + DNS_TIMEOUT);
     let context = Context::with_volume(resolved, kube, dns, ()).await;
     let config = &context.config;
     let service = peers::service_addresses(&context, &context.kube, config.pod_name())

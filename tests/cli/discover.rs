@@ -457,6 +457,32 @@ fn failure_of_the_cluster_zone_is_not_an_empty_result() {
 }
 
 #[test]
+#[ignore = "needs root, unshare"]
+fn unresponsive_nameserver_is_reported_before_doctor_gives_up() {
+    let server = LocalServer::new("client");
+    let nameserver = UdpSocket::bind((new_ip(), 0)).unwrap();
+    // A timeout for each of these search domains would add up to more than two minutes.
+    let domains: Vec<_> = (0..25).map(|number| format!("d{number}.test")).collect();
+    let resolv_conf = server.file("resolv.conf");
+    let settings = format!("nameserver {}\nsearch {}\n", server.ip, domains.join(" "));
+    std::fs::write(&resolv_conf, settings).unwrap();
+    let script = r#"mount --bind "$0" /etc/resolv.conf && exec timeout 60 "$@""#;
+    let output = Command::new("unshare")
+        .args(["-m", "sh", "-c", script])
+        .arg(resolv_conf)
+        .arg(convene())
+        .args(["discover", "--output=json", "--discover=dns:consul"])
+        .arg(format!("--nameserver={}", nameserver.local_addr().unwrap()))
+        .env("CONVENE_DATA_DIR", &server.data)
+        .env("KUBECONFIG", server.file("missing"))
+        .bounded_output()
+        .unwrap();
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(report["failures"].as_array().unwrap().len(), 1, "{report}");
+}
+
+#[test]
 fn selector_finds_a_terminating_server_until_its_pod_has_terminated() {
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
     for name in ["consul-1", "consul-2"] {

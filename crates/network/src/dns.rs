@@ -24,7 +24,7 @@ use std::num::NonZero;
 use std::str::FromStr;
 use std::time::Duration;
 use std::{fmt, fs};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout_at};
 
 /// Static host entries, including a Pod's `hostAliases`.
 const HOSTS: &str = "/etc/hosts";
@@ -62,6 +62,7 @@ pub struct Dns {
     /// deferred until a DNS query, so that lookups in /etc/hosts still work.
     resolvers: Result<Vec<TokioResolver>, String>,
     search_domains: Vec<String>,
+    deadline: Option<Instant>,
 }
 
 impl Dns {
@@ -73,6 +74,14 @@ impl Dns {
     /// Like [`Self::new`], but waits longer for a response.
     pub fn for_cli(nameservers: &[SocketAddr]) -> Self {
         Self::with_timeout(nameservers, CLI_TIMEOUT)
+    }
+
+    /// Fails every lookup that is still waiting for a nameserver at `deadline`.
+    pub fn with_deadline(self, deadline: Instant) -> Self {
+        Self {
+            deadline: Some(deadline),
+            ..self
+        }
     }
 
     fn with_timeout(nameservers: &[SocketAddr], timeout: Duration) -> Self {
@@ -99,6 +108,7 @@ impl Dns {
             resolvers: settings
                 .and_then(|(config, options)| build_resolvers(&config, options, timeout)),
             search_domains,
+            deadline: None,
         }
     }
 
@@ -178,9 +188,14 @@ impl Dns {
         // Docker Compose names.
         let query_name = Name::from_ascii(self.with_cluster_domain(name))
             .map_err(|error| lookup_error(error.to_string()))?;
-        query_in_order(resolvers, &query_name, kind)
-            .await
-            .map_err(lookup_error)
+        let query = query_in_order(resolvers, &query_name, kind);
+        let result = match self.deadline {
+            Some(deadline) => timeout_at(deadline, query)
+                .await
+                .unwrap_or_else(|_| Err("the DNS server did not respond in time".to_owned())),
+            None => query.await,
+        };
+        result.map_err(lookup_error)
     }
 
     /// Appends the cluster domain to a name that ends in `.svc`, so that the query is not forwarded
@@ -429,6 +444,7 @@ mod tests {
         let dns = Dns {
             resolvers: Err(String::new()),
             search_domains,
+            deadline: None,
         };
         let hosts = "10.0.0.1 consul-0.consul.demo.svc.cluster.local consul-0";
         for (name, qualified_name) in [
