@@ -126,3 +126,25 @@ tests:
         exp_samples:
           - {labels: '{namespace="fails"}', value: 1}
           - {labels: '{namespace="never"}', value: 1}
+  # The clock starts at 0, so a CA's expiry is about the time that it has left.
+  - interval: 1m
+    input_series:
+      # Five-year CAs with 91 days left, with 89 days left, and after the expiry.
+      - {series: 'convene_ca_expiry_timestamp_seconds{namespace="well", pod="0"}', values: 7862400x10}
+      - {series: 'convene_ca_lifetime_seconds{namespace="well", pod="0"}', values: 157680000x10}
+      - {series: 'convene_ca_expiry_timestamp_seconds{namespace="expires", pod="0"}', values: 7689600x10}
+      - {series: 'convene_ca_lifetime_seconds{namespace="expires", pod="0"}', values: 157680000x10}
+      - {series: 'convene_ca_expiry_timestamp_seconds{namespace="expired", pod="0"}', values: 60x10}
+      - {series: 'convene_ca_lifetime_seconds{namespace="expired", pod="0"}', values: 157680000x10}
+      # 90-day CAs with 30 days left, when cert-manager renews them, and with 20 days left.
+      - {series: 'convene_ca_expiry_timestamp_seconds{namespace="short", pod="0"}', values: 2592000x10}
+      - {series: 'convene_ca_lifetime_seconds{namespace="short", pod="0"}', values: 7776000x10}
+      - {series: 'convene_ca_expiry_timestamp_seconds{namespace="not-renewed", pod="0"}', values: 1728000x10}
+      - {series: 'convene_ca_lifetime_seconds{namespace="not-renewed", pod="0"}', values: 7776000x10}
+    promql_expr_test:
+      - expr: count by (namespace) (ALERTS{alertstate="firing", alertname="ConsulCAExpires"})
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{namespace="expires"}', value: 1}
+          - {labels: '{namespace="expired"}', value: 1}
+          - {labels: '{namespace="not-renewed"}', value: 1}

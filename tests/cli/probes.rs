@@ -2,6 +2,8 @@
 
 use serde_json::{Value, json};
 use std::net::{SocketAddr, TcpStream};
+use std::process::Command;
+use support::command::run;
 use support::fake_agent::{SINGLE_SERVER, agent, fake};
 use support::http::{accept, exchange, request};
 use support::mock_agent::{healthy, serve_agent};
@@ -64,6 +66,46 @@ fn waiting_server_is_live_and_reports_why_it_is_not_ready() {
         "{metrics}"
     );
     assert_eq!(get_probe(probes, "/other").0, 404);
+}
+
+#[test]
+#[ignore = "needs openssl"]
+fn ca_metrics_follow_the_issuer_of_the_current_certificate() {
+    let files = tempfile::tempdir().unwrap();
+    let sh = |script: &str| run(Command::new("sh").args(["-ec", script]).current_dir(&files));
+    sh("new='openssl req -x509 -newkey ed25519 -nodes'
+        for days in 7 900; do
+          $new -subj /CN=ca-$days -days $days -keyout $days.key -out $days.pem
+          $new -subj /CN=consul -CA $days.pem -CAkey $days.key -keyout key.pem -out from-$days.pem
+        done
+        cat 7.pem 900.pem >ca.pem")
+    .unwrap();
+    let [ca, cert, key] = ["ca.pem", "own.pem", "key.pem"].map(|name| files.path().join(name));
+    let tls = format!(
+        "-hcl=tls {{ defaults {{ ca_file = {ca:?}, cert_file = {cert:?}, key_file = {key:?}, \
+         verify_outgoing = true }} }}"
+    );
+    let data_dir = format!("-data-dir={}", files.path().display());
+    let command = ["consul", "agent", "-server", &data_dir, &tls];
+    let (_server, probes) = start(&SINGLE_SERVER, &command);
+    let metric = |name: &str| -> Option<i64> {
+        let (_, metrics) = request(probes, "GET", "/metrics", "").unwrap();
+        let value = metrics.lines().find_map(|line| line.strip_prefix(name))?;
+        Some(value.trim().parse().unwrap())
+    };
+    for days in [7, 900] {
+        sh(&format!("cp from-{days}.pem own.pem")).unwrap();
+        let script =
+            format!("date +%s -d \"$(openssl x509 -in {days}.pem -noout -enddate | cut -d= -f2)\"");
+        let expiry = sh(&script).unwrap().trim().parse().unwrap();
+        assert_eq!(metric("convene_ca_expiry_timestamp_seconds"), Some(expiry));
+        let lifetime = metric("convene_ca_lifetime_seconds").unwrap();
+        assert_eq!(lifetime / 86400, days);
+    }
+    for script in ["cp 7.pem ca.pem", "rm ca.pem"] {
+        sh(script).unwrap();
+        assert_eq!(metric("convene_ca_"), None, "{script}");
+    }
 }
 
 #[test]

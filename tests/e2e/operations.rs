@@ -71,6 +71,7 @@ fn rotate_ca_with_a_repeated_step(servers: &TestNamespace) {
     let old = bundle();
     let both = run_step("consul tls ca create");
     assert_eq!(run_step("consul tls ca create"), both);
+    run_step("rollout restart statefulset/");
     run_step("create secret tls");
     let new = run_step("cmp -");
     assert_ne!(new, old);

@@ -6,7 +6,7 @@ use convene::cli::{Cli, example};
 use convene_consul::config::command::RENDERED_CONFIG;
 use convene_doctor::checks::{CHECKS, Severity};
 use convene_report::Reason;
-use convene_report::metrics::Metrics;
+use convene_report::metrics::{CaMetrics, Metrics};
 use convene_rules::volume::STATE;
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -299,7 +299,7 @@ fn permissions() -> String {
          Kubernetes normally deletes the [cluster marker](../glossary.md#cluster-marker) together with the last PVC. Without the `get` permission on Pods or PVCs, the marker remains instead. New, empty servers then wait until you [delete it](../runbook.md#no-volume-has-data).\n\n\
          Three permissions are optional, at the cost shown in the table: `create` on Events, `get` on Services, and `patch` on Pods. The `delete` permission on the ConfigMap is needed only on OpenShift. If you cannot grant one of the other permissions, remove the whole Role instead. convene then [discovers the servers through DNS](../security.md#run-the-servers-without-a-role).\n\n\
          ## Fast failover\n\n\
-         Setting the Helm value `fastFailover.enabled` adds [another Role](../../deploy/components/fast-failover/access.yaml):\n\n{failover}\n\
+         `inject --fast-failover` and the Helm value `fastFailover.enabled` add [another Role](../../deploy/components/fast-failover/access.yaml):\n\n{failover}\n\
          ## A label selector\n\n\
          `--discover=k8s:SELECTOR` needs permission to list Pods, which the servers' Role does not grant. The Role in [deploy/examples/init-container-selector.yaml](../../deploy/examples/init-container-selector.yaml) is a minimal replacement for it. With that Role, convene uses neither a cluster marker nor a restart lock:\n\n{selector}\n\
          ## HashiCorp's chart\n\n\
@@ -368,6 +368,10 @@ fn metrics() -> String {
     metrics.set_phase("running");
     metrics.set_waiting(Some(Reason::PeerUnknown));
     metrics.set_restart_step_duration("lock", 1.0);
+    metrics.set_ca(Some(CaMetrics {
+        expiry_unix_seconds: 1,
+        lifetime_seconds: 1,
+    }));
     let (mut rows, mut help) = (Vec::new(), "");
     let text = metrics.text();
     for line in text.lines() {

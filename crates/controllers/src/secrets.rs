@@ -191,7 +191,7 @@ impl SecretsController {
             self.warn_deduplicated(Reason::SecretUnusable, problem);
         }
         let identity = format!("{}\n{}\n", certificate.certificate, certificate.key);
-        self.warn_if_ca_expiring(&ca_bundle);
+        self.warn_if_ca_expiring(&certificate.certificate, &ca_bundle);
         let policies = acls::read(&self.config.policies_dir)?;
         let tokens = tokens::ensure(&self.objects, policies.keys(), dns_token).await?;
         let active_token = tokens
@@ -210,21 +210,24 @@ impl SecretsController {
         })
     }
 
-    /// Warns once a day if every CA in the bundle is about to expire, after which the servers would
-    /// reject each other's certificates.
-    fn warn_if_ca_expiring(&mut self, ca_bundle: &str) {
-        let Some(end) = certificate::expiry_times(ca_bundle).max() else {
+    /// Warns once a day if the CA that issued the servers' certificate has expired or is about to.
+    fn warn_if_ca_expiring(&mut self, chain: &str, ca_bundle: &str) {
+        let Some(ca) = certificate::ca_validity(chain.as_bytes(), ca_bundle.as_bytes()) else {
             return;
         };
+        let end = ca.expiry;
         let remaining = end.duration_since(Timestamp::now());
-        let days = remaining.as_hours() / 24;
+        // Rounded down, so that the number changes at the expiry.
+        let days = remaining.as_secs().div_euclid(24 * 3600);
         if remaining < certificate::CA_EXPIRY_WARNING
             && self.last_warned_days.replace(days) != Some(days)
         {
-            warn!(
-                reason = %Reason::AuthorityEnds, %end, days,
-                "CA certificate expires soon"
-            );
+            let state = if days < 0 {
+                "has expired"
+            } else {
+                "expires soon"
+            };
+            warn!(reason = %Reason::AuthorityEnds, %end, days, "CA certificate {state}");
         }
     }
 

@@ -5,6 +5,8 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use rustls::CertificateError;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, UnixTime};
+use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::ParsedExtension;
 use x509_parser::parse_x509_certificate;
 use x509_parser::x509::X509Version;
 
@@ -29,6 +31,13 @@ pub enum Unsupported {
     Version1,
     #[error("it is a CA certificate (CA:TRUE) that is not in the CA file")]
     UnlistedCa,
+}
+
+/// When a CA certificate expires, and its total validity period. Ordered by expiry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CaValidity {
+    pub expiry: Timestamp,
+    pub lifetime: SignedDuration,
 }
 
 /// Checks the first certificate in a PEM file. `ca_bundle` is `None` unless all trusted roots are
@@ -62,6 +71,82 @@ pub fn check_server_use(der: &[u8], now: UnixTime) -> Result<(), CertificateErro
         Ok(Some(usage)) if usage.value.server_auth || usage.value.any => Ok(()),
         _ => Err(CertificateError::InvalidPurpose),
     }
+}
+
+/// Returns the validity of the CA that issued the first certificate in `chain`. With intermediate
+/// CAs, it is the one that expires first on the way to `ca_bundle`. `None` if the chain does not
+/// lead there.
+///
+/// Other CAs in the bundle don't count, so a half-finished rotation still reports the old CA.
+/// Signatures are not verified, so the result is no reason to trust the certificate.
+pub fn ca_validity(chain: &[u8], ca_bundle: &[u8]) -> Option<CaValidity> {
+    let (chain, roots) = (decode(chain), decode(ca_bundle));
+    let (chain, roots) = (parse_all(&chain), parse_all(&roots));
+    let (mut current, intermediates) = chain.split_first()?;
+    // A certificate that is itself in the CA file needs no issuer.
+    if roots.contains(current) {
+        return validity(current);
+    }
+    let (mut path, mut path_ends) = (Vec::new(), Vec::new());
+    // The bound ends the walk if the chain has a cycle, such as a self-signed certificate.
+    for _ in &chain {
+        if let Some(root) = find_issuer(current, &roots).and_then(validity) {
+            path_ends.extend(path.iter().copied().chain([root]).min());
+        }
+        let Some(issuer) = find_issuer(current, intermediates) else {
+            break;
+        };
+        path.push(validity(issuer)?);
+        current = issuer;
+    }
+    // The chain can reach the bundle at several levels, and one valid path is enough.
+    path_ends.into_iter().max()
+}
+
+fn decode(pem: &[u8]) -> Vec<CertificateDer<'static>> {
+    CertificateDer::pem_slice_iter(pem).flatten().collect()
+}
+
+fn parse_all<'a>(certificates: &'a [CertificateDer<'_>]) -> Vec<X509Certificate<'a>> {
+    certificates
+        .iter()
+        .filter_map(|der| Some(parse_x509_certificate(der).ok()?.1))
+        .collect()
+}
+
+/// Finds the issuer by its name, and by its key ID if both certificates have one. If a CA was
+/// renewed with the same key, returns the certificate that expires last.
+fn find_issuer<'a, 'der>(
+    certificate: &X509Certificate<'_>,
+    candidates: &'a [X509Certificate<'der>],
+) -> Option<&'a X509Certificate<'der>> {
+    let key_id =
+        certificate
+            .iter_extensions()
+            .find_map(|extension| match extension.parsed_extension() {
+                ParsedExtension::AuthorityKeyIdentifier(id) => id.key_identifier.as_ref(),
+                _ => None,
+            });
+    let has_other_key = |candidate: &X509Certificate<'_>| {
+        candidate.iter_extensions().any(|extension| {
+            matches!(extension.parsed_extension(), ParsedExtension::SubjectKeyIdentifier(id)
+                if key_id.is_some_and(|key_id| key_id != id))
+        })
+    };
+    candidates
+        .iter()
+        .filter(|candidate| candidate.subject().as_raw() == certificate.issuer().as_raw())
+        .filter(|candidate| !has_other_key(candidate))
+        .max_by_key(|candidate| candidate.validity().not_after.timestamp())
+}
+
+fn validity(certificate: &X509Certificate<'_>) -> Option<CaValidity> {
+    let start = certificate.validity().not_before.timestamp();
+    let end = certificate.validity().not_after.timestamp();
+    Some(CaValidity {
+        expiry: Timestamp::from_second(end).ok()?,
+        lifetime: SignedDuration::from_secs(end - start),
+    })
 }
 
 /// Returns the expiry time of each certificate in a PEM bundle.
@@ -98,8 +183,61 @@ fn not_after(certificate: &[u8]) -> Option<Timestamp> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Unsupported, find_unsupported};
-    use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, date_time_ymd};
+    use super::{Unsupported, ca_validity, find_unsupported};
+    use rcgen::{
+        BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd,
+    };
+
+    /// Returns a PEM certificate that expires in `year`. It is self-signed without an `issuer`.
+    fn issue<'a>(
+        name: &str,
+        year: i32,
+        key: &'a KeyPair,
+        issuer: Option<&Issuer<'_, &KeyPair>>,
+    ) -> (String, Issuer<'a, &'a KeyPair>) {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.not_after = date_time_ymd(year, 1, 1);
+        params.use_authority_key_identifier_extension = true;
+        let own = Issuer::new(params.clone(), key);
+        let certificate = params.signed_by(key, issuer.unwrap_or(&own)).unwrap();
+        let block = pem::Pem::new("CERTIFICATE", certificate.der().to_vec());
+        (pem::encode(&block), own)
+    }
+
+    #[test]
+    fn ca_validity_is_that_of_the_first_issuer_to_expire() {
+        let [a, b, c, d] = [(); 4].map(|()| KeyPair::generate().unwrap());
+        let (root, by_root) = issue("root", 2030, &a, None);
+        let (renewed, _) = issue("root", 2040, &a, None);
+        let (same_name, _) = issue("root", 2050, &b, None);
+        let (other, _) = issue("other", 2060, &b, None);
+        let (middle, by_middle) = issue("middle", 2035, &c, Some(&by_root));
+        let (old_middle, _) = issue("middle", 2020, &c, Some(&by_root));
+        let (leaf, _) = issue("leaf", 2025, &d, Some(&by_root));
+        let (deep_leaf, _) = issue("leaf", 2025, &d, Some(&by_middle));
+        let join = |pems: &[&String]| String::from_iter(pems.iter().map(|pem| pem.as_str()));
+        for (chain, bundle, expected) in [
+            (&[&leaf][..], &[&other, &root, &same_name][..], Some(2030)),
+            (&[&leaf], &[&renewed, &root], Some(2040)),
+            (&[&leaf, &root], &[&renewed], Some(2040)),
+            (&[&deep_leaf, &middle], &[&root], Some(2030)),
+            (&[&deep_leaf, &middle], &[&renewed], Some(2035)),
+            (&[&deep_leaf], &[&root, &middle], Some(2035)),
+            (&[&deep_leaf, &middle], &[&old_middle, &renewed], Some(2035)),
+            (&[&leaf], &[&leaf], Some(2025)),
+            (&[&deep_leaf], &[&root], None),
+            (&[&leaf, &root], &[&other, &same_name], None),
+            (&[], &[&root], None),
+        ] {
+            let validity = ca_validity(join(chain).as_bytes(), join(bundle).as_bytes());
+            assert_eq!(
+                validity.map(|ca| ca.expiry.as_second()),
+                expected.map(|year| date_time_ymd(year, 1, 1).unix_timestamp())
+            );
+        }
+    }
 
     #[test]
     fn ca_certificate_is_unsupported_only_if_the_roots_are_known_to_lack_it() {

@@ -6,8 +6,8 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use std::sync::LazyLock;
 use std::sync::atomic::AtomicU64;
+use std::sync::{LazyLock, Mutex, PoisonError};
 
 /// The content type of [`Metrics::text`]. Prometheus 3 fails a scrape without one.
 pub const METRICS_CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -33,6 +33,14 @@ pub struct Metrics {
     pub log_stalled: Gauge,
     volume_free: Gauge,
     volume_size: Gauge,
+    ca: Mutex<Option<CaMetrics>>,
+}
+
+/// The validity of the CA that issued the server's certificate.
+#[derive(Debug, Clone, Copy)]
+pub struct CaMetrics {
+    pub expiry_unix_seconds: i64,
+    pub lifetime_seconds: i64,
 }
 
 impl Metrics {
@@ -65,6 +73,11 @@ impl Metrics {
     pub fn set_volume(&self, free: u64, size: u64) {
         self.volume_free.set(free.cast_signed());
         self.volume_size.set(size.cast_signed());
+    }
+
+    /// Sets the CA's metrics. With `None`, they are not exported.
+    pub fn set_ca(&self, ca: Option<CaMetrics>) {
+        *self.ca.lock().unwrap_or_else(PoisonError::into_inner) = ca;
     }
 
     /// Renders all metrics in the OpenMetrics text format.
@@ -108,9 +121,23 @@ impl Metrics {
         registry.register("volume_free_bytes", help, self.volume_free.clone());
         let help = "The size of a server's volume, or 0 if it is unknown";
         registry.register("volume_size_bytes", help, self.volume_size.clone());
+        if let Some(ca) = *self.ca.lock().unwrap_or_else(PoisonError::into_inner) {
+            let help = "When the CA that issued the server's RPC certificate expires, as a Unix \
+                        time. Absent if that is unknown";
+            let expiry = gauge(ca.expiry_unix_seconds);
+            registry.register("ca_expiry_timestamp_seconds", help, expiry);
+            let help = "The total validity period of the server's CA";
+            registry.register("ca_lifetime_seconds", help, gauge(ca.lifetime_seconds));
+        }
         let mut text = String::new();
         // Writing to a String does not fail.
         let _ = encode(&mut text, &registry);
         text
     }
+}
+
+fn gauge(value: i64) -> Gauge {
+    let gauge = Gauge::default();
+    gauge.set(value);
+    gauge
 }

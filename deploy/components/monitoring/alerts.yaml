@@ -80,6 +80,16 @@ spec:
           annotations:
             summary: The certificate of {{ $labels.pod }} in {{ $labels.namespace }} expires in {{ $value | humanizeDuration }}.
             runbook: docs/monitoring.md#consulcertificateexpires
+        - alert: ConsulCAExpires
+          # A short-lived CA counts only in the last quarter of its lifetime. cert-manager renews
+          # when a third is left.
+          expr: |
+            min by (namespace) (convene_ca_expiry_timestamp_seconds
+            < time() + clamp_max(convene_ca_lifetime_seconds / 4, 90 * 86400))
+          labels: {severity: warning}
+          annotations:
+            summary: The CA of Consul in {{ $labels.namespace }} is valid only until {{ $value | humanizeTimestamp }}.
+            runbook: docs/monitoring.md#consulcaexpires
         - alert: ConsulBackupOverdue
           # These metrics come from kube-state-metrics. The second one is missing until a backup succeeds.
           expr: |

@@ -12,7 +12,7 @@ use crate::lifecycle::executor::restart_on_panic;
 use crate::lifecycle::monitor::disk_status::disk_status;
 use crate::lifecycle::monitor::queries::{AgentObserver, Probe};
 use convene_pod::values::ProbePort;
-use convene_report::metrics::{METRICS, METRICS_CONTENT_TYPE as METRICS_TYPE};
+use convene_report::metrics::{CaMetrics, METRICS, METRICS_CONTENT_TYPE as METRICS_TYPE};
 use convene_report::{Failure, Reason};
 use hyper::header::CONTENT_TYPE;
 use hyper::{Response, StatusCode, http};
@@ -82,6 +82,7 @@ async fn respond(probes: Probes, path: String) -> http::Result<Response<String>>
         "live" => (TEXT, probes.evaluate(Probe::Live).await),
         "joined" => (TEXT, probes.evaluate(Probe::Joined).await),
         "metrics" => {
+            METRICS.set_ca(ca_metrics(&observer));
             let state = observer.state();
             METRICS
                 .disk_wait
@@ -123,6 +124,18 @@ async fn respond(probes: Probes, path: String) -> http::Result<Response<String>>
             response(StatusCode::SERVICE_UNAVAILABLE, TEXT, text)
         }
     }
+}
+
+/// Reads a server's TLS files for each scrape, so that the metrics follow a rotation.
+fn ca_metrics(observer: &AgentObserver) -> Option<CaMetrics> {
+    if !observer.config.is_server() {
+        return None;
+    }
+    let ca = observer.consul.rpc_tls.as_ref()?.read_ca_validity()?;
+    Some(CaMetrics {
+        expiry_unix_seconds: ca.expiry.as_second(),
+        lifetime_seconds: ca.lifetime.as_secs(),
+    })
 }
 
 fn response(

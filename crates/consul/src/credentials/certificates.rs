@@ -5,6 +5,7 @@
 
 use super::{Tls, ca_files, read};
 use crate::Error;
+use convene_network::certificate::{CaValidity, ca_validity};
 use convene_report::Reason;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tracing::warn;
@@ -24,6 +25,14 @@ struct CacheState {
     certificates: Option<Certificates>,
     /// Whether the warning about unusable files has been logged.
     has_warned: bool,
+}
+
+impl Tls {
+    /// Reads the validity of the CA that issued `cert_file`. `None` if that is unknown.
+    pub fn read_ca_validity(&self) -> Option<CaValidity> {
+        let certificates = Certificates::read(self).ok()?;
+        ca_validity(&certificates.identity?, &certificates.ca_bundle)
+    }
 }
 
 impl Certificates {
