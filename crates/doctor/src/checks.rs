@@ -27,6 +27,7 @@ mod manifests;
 mod mesh;
 mod name_collision;
 mod pods;
+mod readiness;
 mod role_coverage;
 mod secrets;
 mod server_port;

@@ -3,10 +3,9 @@
 use super::check::Finding;
 use super::commands::{self, commented_out};
 use super::crashes::{exit_message, rejected_metadata};
-use super::log_search::not_ready_since;
 use super::{storage_class, zones};
-use crate::cluster::slow::{SETTLE_TIME, STARTING_REASONS, missing_object};
-use crate::cluster::{InitContainer, PodState, RaftRole, Server, View, names};
+use crate::cluster::slow::{STARTING_REASONS, missing_object};
+use crate::cluster::{PodState, RaftRole, Server, View, names};
 use crate::collect::redact::redact_kubelet_message;
 use convene_consul::log::{LogPattern, redact_secrets};
 use convene_kubernetes::ownership::MarkerOwnership;
@@ -234,7 +233,7 @@ fn waits_for_consul_secure(view: &View, why: &str) -> (String, String) {
 
 /// Explains why a server's Pod is missing, unscheduled or failing. `None` if it runs or is starting
 /// normally.
-fn why_not_running(view: &View, server: &Server) -> Option<String> {
+pub(super) fn why_not_running(view: &View, server: &Server) -> Option<String> {
     if server.pod.is_none() {
         // Kubernetes reports the cause only for the first missing Pod, so use the latest creation
         // error of any Pod.
@@ -318,82 +317,6 @@ fn why_waiting(
         "container {} is in {reason}{exit_note}: {last_lines}",
         container.name
     ))
-}
-
-pub fn not_deleted(view: &View) -> Option<Finding> {
-    Finding::per_server(view, "pod", |server| {
-        let overdue = view
-            .now
-            .duration_since(server.pod.as_ref()?.metadata.deletion_timestamp.as_ref()?.0);
-        let node = server.node.as_deref()?;
-        let taint = commands::mark_out_of_service(view, node);
-        let fix = commented_out(&format!(
-            "# only if this node is powered off. Remove the taint when the node returns\n{taint}"
-        ));
-        (overdue > SETTLE_TIME).then(|| {
-            (
-                format!(
-                    "stuck for {} min, because its node is unreachable",
-                    overdue.as_mins()
-                ),
-                fix,
-            )
-        })
-    })
-}
-
-pub fn not_ready(view: &View) -> Option<Finding> {
-    Finding::per_server(view, "pod", |server| {
-        let pod = server
-            .pod
-            .as_ref()
-            .filter(|pod| !pod::is_terminating(pod))?;
-        if why_not_running(view, server).is_some() {
-            return None;
-        }
-        let not_ready_for = view.now.duration_since(not_ready_since(pod)?);
-        let event = server.warning_events.items_or_empty().last();
-        let event = event.and_then(|event| {
-            Some(format!(
-                "{}: {}",
-                event.reason.as_ref()?,
-                event.message.as_ref()?
-            ))
-        });
-        let why = (server.probe_failure.clone())
-            .or_else(|| {
-                server
-                    .init
-                    .as_ref()
-                    .map(|init| why_init_waits(init, event.as_deref()))
-            })
-            .or(event)
-            .unwrap_or_default();
-        let (why, fix) = if view.is_slow_to_start(server) && server.init.is_none() {
-            (
-                format!("It {}", server.progress_text()),
-                commands::wait_for_pods(view, &[server]),
-            )
-        } else {
-            (why, commands::logs(view, &server.name))
-        };
-        (not_ready_for > SETTLE_TIME).then(|| {
-            (
-                format!("not ready for {} min. {why}", not_ready_for.as_mins()),
-                fix,
-            )
-        })
-    })
-}
-
-/// Explains why an init container is blocking. Prefers its log, because `convene init` cannot
-/// create Events without RBAC permissions.
-fn why_init_waits(init: &InitContainer, event: Option<&str>) -> String {
-    let mut lines = init.log.iter().map(|line| line.text.trim());
-    match lines.rfind(|line| !line.is_empty()).or(event) {
-        Some(line) => format!("Its init container {} is waiting: {line}", init.name),
-        None => format!("Its init container {} is waiting", init.name),
-    }
 }
 
 /// Finds servers whose agent convene started unchanged, because it could not read the agent's

@@ -4,7 +4,7 @@ use super::check::{Check, CheckInput, CheckOutcome, Finding, OutageRelevance, Se
 use super::{
     Problem, agents, applications, auto_repair, backups, catalog, certificates, clients, crashes,
     disks, exposure, foreign, identity, liveness, logs, manifests, mesh, name_collision, pods,
-    role_coverage, secrets, server_port, services, setup, tokens, wiring, zones,
+    readiness, role_coverage, secrets, server_port, services, setup, tokens, wiring, zones,
 };
 use crate::cluster::slow::SETTLE_TIME;
 use crate::cluster::{View, WriteAvailability};
@@ -136,11 +136,16 @@ checks! {
     PodNotRunning Error Cause [Events] pods::not_running,
         "A server's Pod is missing or fails to start.",
         explained_by [DataNotReadable, VolumesOnOneNode, OutOfMemory];
-    PodNotDeleted Error Cause [] pods::not_deleted,
+    PodNotDeleted Error Cause [] readiness::not_deleted,
         "A server's Pod is stuck in Terminating, so Kubernetes cannot create its replacement.";
-    PodNotReady Error Related [] pods::not_ready,
+    PodNotReady Error Related [] readiness::node_unreachable,
+        "A server's node is unreachable.",
+        explained_by [PodNotDeleted];
+    PodNotReady Error Related [] readiness::not_ready,
         "A server has not been ready for over a minute, which is longer than a normal startup.",
-        explained_by [DiskFull, LogSealed, NotStoring, CertificateRejected, ServerPortClosed];
+        explained_by [
+            DiskFull, LogSealed, NotStoring, CertificateRejected, ServerPortClosed, PodNotDeleted
+        ];
     ProbePort Error Related [] manifests::probe_port,
         "The probes use a port that `convene run` does not listen on.";
     ServerService Error Related [Services] services::server_service,

@@ -27,6 +27,7 @@ const CASES: &[&[CheckCase]] = &[
     manifests::tests::CASES,
     name_collision::tests::CASES,
     pods::tests::CASES,
+    readiness::tests::CASES,
     secrets::tests::CASES,
     services::tests::CASES,
     setup::tests::CASES,

@@ -37,12 +37,8 @@ impl View {
 
     /// Whether a server's Pod was created, or became ready or unready, less than a minute ago.
     pub fn has_changed_recently(&self, server: &Server) -> bool {
-        let status = server.pod.iter().flat_map(|pod| &pod.status);
-        let mut conditions = status.flat_map(|status| status.conditions.iter().flatten());
-        let ready = conditions.find(|condition| condition.type_ == "Ready");
-        let changed_at = ready.and_then(|ready| Some(ready.last_transition_time.as_ref()?.0));
-        changed_at
-            .or(server.created)
+        server
+            .last_readiness_change()
             .is_some_and(|time| self.is_recent(time))
     }
 
@@ -98,6 +94,17 @@ impl View {
 }
 
 impl Server {
+    /// Returns when the Pod became ready or unready, or else when it was created. A Pod has no
+    /// Ready condition until a kubelet has seen it.
+    pub fn last_readiness_change(&self) -> Option<Timestamp> {
+        let status = self.pod.iter().flat_map(|pod| &pod.status);
+        let mut conditions = status.flat_map(|status| status.conditions.iter().flatten());
+        let ready = conditions.find(|condition| condition.type_ == "Ready");
+        ready
+            .and_then(|ready| Some(ready.last_transition_time.as_ref()?.0))
+            .or(self.created)
+    }
+
     /// Returns the Pod's latest Event that adds information to its status.
     pub fn last_event(&self) -> Option<&Event> {
         (self

@@ -1,5 +1,6 @@
 //! Derives a server's state from its Pod.
 
+use crate::cluster::slow::SETTLE_TIME;
 use crate::cluster::{PodState, Server};
 use convene_kubernetes::pod::{addresses, has_condition, is_ready, revision, unmet_condition};
 use convene_kubernetes::zones::ZONE;
@@ -146,12 +147,15 @@ fn is_kubelet_gone(pod: &Pod, now: Timestamp) -> bool {
         .is_some_and(|spec| spec.readiness_gates.is_some());
     // Even on a healthy node, ready containers can be in a Pod that is not ready: because of a
     // readiness gate, or because convene on the leader marked an unresponsive server's Pod as not
-    // ready (fast failover).
-    let is_marked_by_leader = unmet_condition(pod, "Ready")
-        .is_some_and(|ready| ready.reason == Some(Reason::ServerSilent.to_string()));
+    // ready (fast failover). A live kubelet reverts that mark within seconds.
+    let is_newly_marked = unmet_condition(pod, "Ready").is_some_and(|ready| {
+        let marked_at = ready.last_transition_time.as_ref();
+        ready.reason == Some(Reason::ServerSilent.to_string())
+            && marked_at.is_none_or(|time| now.duration_since(time.0) <= SETTLE_TIME)
+    });
     match &pod.metadata.deletion_timestamp {
         Some(deadline) => now.duration_since(deadline.0) > TERMINATION_MARGIN,
-        None if has_readiness_gates || is_marked_by_leader => false,
+        None if has_readiness_gates || is_newly_marked => false,
         None => !is_ready(pod) && has_condition(pod, "ContainersReady"),
     }
 }

@@ -58,16 +58,6 @@ pub const CASES: &[CheckCase] = &[
         },
     ),
     (
-        "PodNotDeleted",
-        |view| set_deletion_timestamp(view, LONG_AGO),
-        |view| set_deletion_timestamp(view, JUST_NOW),
-    ),
-    (
-        "PodNotReady",
-        |view| set_waiting(&mut view.servers[1], LONG_AGO, Reason::ClusterMarkerExists),
-        |view| set_waiting(&mut view.servers[1], JUST_NOW, Reason::ClusterMarkerExists),
-    ),
-    (
         "VolumesEmpty",
         |view| {
             view.has_marker = Some(true);
@@ -202,11 +192,6 @@ fn allow_shared_nodes_by_spread_constraint(view: &mut View) {
 /// Puts the container of server 1 into the `waiting` state.
 fn set_container_waiting(view: &mut View, reason: &str) {
     set_container_state(view, json!({"waiting": {"reason": reason}}), Value::Null);
-}
-
-/// Marks the Pod of server 1 as terminating.
-fn set_deletion_timestamp(view: &mut View, time: &str) {
-    patch_pod(view, 1, json!({"metadata": {"deletionTimestamp": time}}));
 }
 
 fn set_container_name(view: &mut View, name: &str) {

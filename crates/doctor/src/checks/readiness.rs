@@ -1,0 +1,116 @@
+//! Checks that report a server whose Pod is not Ready.
+//!
+//! Together with [`not_running`](super::pods::not_running), they report every Pod that has not been
+//! Ready for over [`SETTLE_TIME`], unless it is terminating within its grace period.
+
+use super::check::Finding;
+use super::commands::{self, commented_out};
+use super::pods::why_not_running;
+use crate::cluster::slow::SETTLE_TIME;
+use crate::cluster::{InitContainer, PodState, Server, View};
+use k8s_openapi::jiff::SignedDuration;
+
+pub fn not_deleted(view: &View) -> Option<Finding> {
+    Finding::per_server(view, "pod", |server| {
+        let overdue = past_grace_period(view, server).filter(|it| *it > SETTLE_TIME)?;
+        let node = server.node.as_deref()?;
+        let details = format!(
+            "stuck for {} min, because its node {node} is unreachable",
+            overdue.as_mins()
+        );
+        Some((details, unreachable_node_fix(view, node)))
+    })
+}
+
+/// Does not wait for [`SETTLE_TIME`], because no healthy server is ever in this state.
+pub fn node_unreachable(view: &View) -> Option<Finding> {
+    Finding::per_server(view, "pod", |server| {
+        let node = unreachable_node(server)?;
+        Some((format!("on node {node}"), unreachable_node_fix(view, node)))
+    })
+}
+
+pub fn not_ready(view: &View) -> Option<Finding> {
+    Finding::per_server(view, "pod", |server| {
+        let not_ready_for = view.now.duration_since(server.last_readiness_change()?);
+        let overdue = past_grace_period(view, server);
+        if server.is_ready
+            || not_ready_for <= SETTLE_TIME
+            || overdue.is_some_and(|overdue| overdue.is_negative())
+            || unreachable_node(server).is_some()
+            || why_not_running(view, server).is_some()
+        {
+            return None;
+        }
+        let (why, fix) = explain(view, server);
+        let details = format!("not ready for {} min. {why}", not_ready_for.as_mins());
+        Some((details, fix))
+    })
+}
+
+/// Returns the time since a terminating Pod's grace period ended, which is negative before that.
+fn past_grace_period(view: &View, server: &Server) -> Option<SignedDuration> {
+    let deadline = server.pod.as_ref()?.metadata.deletion_timestamp.as_ref()?;
+    Some(view.now.duration_since(deadline.0))
+}
+
+fn unreachable_node(server: &Server) -> Option<&str> {
+    let node = server.node.as_deref()?;
+    (server.state == PodState::NodeUnreachable).then_some(node)
+}
+
+fn unreachable_node_fix(view: &View, node: &str) -> String {
+    let taint = commented_out(&format!(
+        "# only if {node} is powered off. Remove the taint when the node returns\n{}",
+        commands::mark_out_of_service(view, node)
+    ));
+    format!(
+        "# start no rollout until all servers are Ready, because it can cost the quorum\n\
+         {}\n{taint}",
+        commands::describe(view, &format!("node {node}"))
+    )
+}
+
+/// Returns why a Pod on a reachable node is not Ready, and the fix.
+fn explain(view: &View, server: &Server) -> (String, String) {
+    let event = server.warning_events.items_or_empty().last();
+    let event = event.and_then(|event| {
+        Some(format!(
+            "{}: {}",
+            event.reason.as_ref()?,
+            event.message.as_ref()?
+        ))
+    });
+    let logs = commands::logs(view, &server.name);
+    if let Some(init) = &server.init {
+        let why = server.probe_failure.clone();
+        return (
+            why.unwrap_or_else(|| why_init_waits(init, event.as_deref())),
+            logs,
+        );
+    }
+    let progress = format!("It {}", server.progress_text());
+    if view.is_slow_to_start(server) {
+        (progress, commands::wait_for_pods(view, &[server]))
+    } else if server.state == PodState::Running || server.start_count > 0 {
+        let why = server.probe_failure.clone().or(event);
+        (why.unwrap_or_default(), logs)
+    } else {
+        // A container that has never started has no log.
+        let pod = format!("pod {}", server.name);
+        (progress, commands::describe(view, &pod))
+    }
+}
+
+/// Explains why an init container is blocking. Prefers its log, because `convene init` cannot
+/// create Events without RBAC permissions.
+fn why_init_waits(init: &InitContainer, event: Option<&str>) -> String {
+    let mut lines = init.log.iter().map(|line| line.text.trim());
+    match lines.rfind(|line| !line.is_empty()).or(event) {
+        Some(line) => format!("Its init container {} is waiting: {line}", init.name),
+        None => format!("Its init container {} is waiting", init.name),
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests;
