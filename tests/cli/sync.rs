@@ -97,6 +97,25 @@ fn gate_blocked_by_the_catalog_reports_the_reason() {
     }
 }
 
+/// Like a client that has just been replaced, the mock agent lists no services to deregister.
+#[test]
+fn own_gate_does_not_wait_for_a_deleted_pod_that_the_agent_has_forgotten() {
+    const OWN_POD: &str = "consul-client-1";
+    let mut node = node(|_| None);
+    let gates = json!([{"conditionType": "convene.dev/registered"}]);
+    node.kubernetes.apply(
+        &format!("pods/{OWN_POD}"),
+        json!({"spec": {"readinessGates": gates}}),
+    );
+    node.web("web-1", true);
+    gated_pod(&node, "web-2");
+    node.start_sync();
+    node.until_gate_is_open("web-2");
+    assert!(!node.gate_is_open(OWN_POD));
+    node.kubernetes.delete("pods/web-1");
+    node.until_gate_is_open(OWN_POD);
+}
+
 #[test]
 fn errors_that_differ_only_in_the_local_port_share_one_event() {
     let calls = Arc::new(AtomicUsize::new(0));

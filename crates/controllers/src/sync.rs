@@ -186,6 +186,8 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
             (self.token, self.sent, self.rejections) =
                 (token, AcceptedServices::new(), Rejections::new());
         }
+        // A replaced agent has nothing to deregister, so no request would remove these entries.
+        self.sent.retain(|id, _| desired.contains_key(id));
         self.rejections
             .retain(|id, _| desired.contains_key(id) || registered.contains_key(id));
         let now = Instant::now();
