@@ -17,7 +17,7 @@ use convene_kubernetes::events::{EventType, Events};
 use convene_report::log::LogRateLimiter;
 use convene_report::{Reason, error_chain};
 use futures_util::future::join_all;
-use futures_util::{FutureExt, StreamExt, stream};
+use futures_util::{FutureExt, Stream, StreamExt, TryStreamExt, stream};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use kube::runtime::{WatchStreamExt, reflector, watcher};
@@ -26,7 +26,7 @@ use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{debug, info, warn};
 
 /// The reconciliation interval while no Pod changes.
@@ -34,6 +34,11 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// The minimum delay before reconciling again after a failure, or while a Pod is waiting for its
 /// services to reach Consul's catalog.
 const MIN_BACKOFF: Duration = Duration::from_millis(500);
+/// How long a batch of watch events stays open for the next event. Even one that has already
+/// reached the socket is not available until the connection's task has run.
+const BATCH_GAP: Duration = Duration::from_millis(5);
+/// The limit on a whole batch, so that a steady stream of events cannot postpone a reconciliation.
+const MAX_BATCH_DURATION: Duration = Duration::from_millis(100);
 /// The maximum number of concurrent requests to the agent, so that one slow request does not delay
 /// the others.
 const MAX_CONCURRENT_REQUESTS: usize = 16;
@@ -84,22 +89,16 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
             .as_ref()
             .and_then(|spec| spec.node_name.clone())
             .unwrap_or_default();
-        let mut events = pin!(self.kube.watch_pods(&node).reflect(writer));
+        let mut events = pin!(self.kube.watch_pods(&node).reflect(writer).map_ok(drop));
         let mut next_reconcile = Instant::now();
         loop {
-            // Batch all pending watch events into one reconciliation.
-            let mut event = tokio::select! {
-                event = events.next() => event,
-                () = sleep_until(next_reconcile) => None,
-            };
-            while let Some(result) = event {
+            for result in next_batch(&mut events, next_reconcile, MAX_BATCH_DURATION).await {
                 match result {
-                    Ok(_) => self.last_progress = Instant::now(),
+                    Ok(()) => self.last_progress = Instant::now(),
                     Err(error) => {
                         self.log_failure(watch_error_reason(&error), &error_chain(&error))
                     }
                 }
-                event = events.next().now_or_never().flatten();
             }
             // Reconciling before the initial list is complete would deregister the services of Pods
             // that have not been listed yet.
@@ -360,6 +359,26 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
     }
 }
 
+/// Waits for an event, and returns it with those that follow it closely, for at most
+/// `max_duration`. Returns no events if none arrives by `deadline`.
+async fn next_batch<T>(
+    events: &mut (impl Stream<Item = T> + Unpin),
+    deadline: Instant,
+    max_duration: Duration,
+) -> Vec<T> {
+    let Ok(Some(first)) = timeout_at(deadline, events.next()).await else {
+        return Vec::new();
+    };
+    let started = Instant::now();
+    let mut batch = vec![first];
+    while started.elapsed() < max_duration
+        && let Ok(Some(event)) = timeout(BATCH_GAP, events.next()).await
+    {
+        batch.push(event);
+    }
+    batch
+}
+
 /// Whether the Pod would be Ready if not for its Consul readiness gate.
 fn is_waiting_for_gate((pod, pod_services): &&(&Pod, PodServices)) -> bool {
     pod_services.is_ready && !closed_gates(pod).is_empty()
@@ -404,5 +423,33 @@ async fn send_change(agent: &AgentClient, change: ServiceChange<'_>) -> Result<(
             info!(service = id, "deregistered");
             Ok(())
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn batch_includes_events_that_need_another_poll() {
+        let events = stream::iter(0..110).then(async |event| {
+            tokio::task::yield_now().await;
+            event
+        });
+        let mut events = pin!(events.chain(stream::pending()));
+        let hour = Duration::from_hours(1);
+        let batch = next_batch(&mut events, Instant::now() + hour, hour).await;
+        assert_eq!(batch, Vec::from_iter(0..110));
+        let batch = next_batch(&mut events, Instant::now(), hour).await;
+        assert!(batch.is_empty());
+    }
+
+    #[tokio::test]
+    async fn steady_stream_does_not_keep_a_batch_open() {
+        const COUNT: usize = 100;
+        // Every event is ready when it is polled, so no timeout on a single event can expire.
+        let mut events = stream::iter(0..COUNT).inspect(|_| std::thread::sleep(BATCH_GAP));
+        let batch = next_batch(&mut events, Instant::now(), MAX_BATCH_DURATION).await;
+        assert!((1..COUNT).contains(&batch.len()), "{}", batch.len());
     }
 }
