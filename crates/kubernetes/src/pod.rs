@@ -3,7 +3,6 @@
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition, PodSpec};
 use std::net::IpAddr;
-use std::path::Path;
 use std::time::SystemTime;
 
 /// The label that a per-Pod Service selects on. A server sets it to `false` when it shuts down, so
@@ -108,24 +107,6 @@ pub fn has_condition(pod: &Pod, type_: &str) -> bool {
 pub fn unmet_condition<'a>(pod: &'a Pod, type_: &str) -> Option<&'a PodCondition> {
     let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
     conditions.find(|condition| condition.type_ == type_ && condition.status != "True")
-}
-
-/// Returns the name of the PVC that holds `directory` in a StatefulSet's Pod. `None` if the
-/// directory is not on a PVC.
-pub fn pvc_for_directory(
-    stateful_set: &StatefulSetSpec,
-    pod: &str,
-    directory: &Path,
-) -> Option<String> {
-    let enclosing_mounts = mounts(stateful_set).filter(|(_, path)| directory.starts_with(path));
-    let (volume, _) = enclosing_mounts.max_by_key(|(_, path)| path.len())?;
-    if has_claim_template(stateful_set, volume) {
-        return Some(format!("{volume}-{pod}"));
-    }
-    let volumes = stateful_set.template.spec.iter();
-    let mut volumes = volumes.flat_map(|spec| spec.volumes.iter().flatten());
-    let source = volumes.find(|candidate| candidate.name == volume)?;
-    Some(source.persistent_volume_claim.as_ref()?.claim_name.clone())
 }
 
 /// Whether the Pod has a volume for this PVC.

@@ -347,14 +347,37 @@ pub fn agent_container<'a>(pod: &'a PodSpec, claims: &[String]) -> Option<&'a Co
 /// Counts the hints that a container runs the agent.
 fn agent_score(container: &Container, claims: &[String]) -> usize {
     let mut ports = container.ports.iter().flatten();
+    // Without a command, the image starts an agent.
+    let starts_agent =
+        arguments(container).is_empty() || !CommandLine::of(container).agent_calls().is_empty();
+    let mounts = mounts(container);
+    let has_claim = mounts.iter().any(|mount| claims.contains(&mount.name));
     let hints = [
-        // Without a command, the image starts an agent.
-        arguments(container).is_empty() || !CommandLine::of(container).agent_calls().is_empty(),
-        mounts(container)
-            .iter()
-            .any(|mount| claims.contains(&mount.name) || mount.mount_path == DEFAULT_DATA_DIR),
+        starts_agent,
+        has_claim || mounts.iter().any(|it| it.mount_path == DEFAULT_DATA_DIR),
+        // A client sidecar can match both hints above.
+        starts_agent && has_claim,
         ports.any(|port| port.container_port == i32::from(SERVER_PORT)),
         container.name == "consul",
     ];
     hints.into_iter().filter(|hint| *hint).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn agent_with_a_claim_is_preferred_to_a_client_sidecar() {
+        let container = |name, volume| {
+            let mounts = json!([{"name": volume, "mountPath": "/consul/data"}]);
+            json!({"name": name, "image": "consul", "args": ["agent"], "volumeMounts": mounts})
+        };
+        let pod =
+            json!({"containers": [container("client", "scratch"), container("server", "data")]});
+        let pod: PodSpec = serde_json::from_str(&pod.to_string()).unwrap();
+        let claims = ["data".to_owned()];
+        assert_eq!(agent_container(&pod, &claims).unwrap().name, "server");
+    }
 }

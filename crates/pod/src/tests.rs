@@ -236,18 +236,6 @@ fn nesting_exhausts_neither_stack_nor_memory() {
 }
 
 #[test]
-fn agent_with_a_claim_is_preferred_to_a_client_sidecar() {
-    let container = |name, volume| {
-        let mounts = json!([{"name": volume, "mountPath": "/consul/data"}]);
-        json!({"name": name, "image": "consul", "args": ["agent"], "volumeMounts": mounts})
-    };
-    let pod = json!({"containers": [container("client", "scratch"), container("server", "data")]});
-    let pod: PodSpec = serde_json::from_str(&pod.to_string()).unwrap();
-    let claims = ["data".to_owned()];
-    assert_eq!(agent_container(&pod, &claims).unwrap().name, "server");
-}
-
-#[test]
 fn native_sidecar_can_run_the_agent() {
     for (policy, expected) in [(Some("Always"), "consul"), (None, "app")] {
         let agent = pod(

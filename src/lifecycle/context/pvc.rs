@@ -3,6 +3,7 @@
 use super::Context;
 use convene_kubernetes::{Error, pod};
 use convene_pod::checks::{self, Mistake};
+use convene_pod::volumes::pvc_for_directory;
 use convene_pod::{Agent, agent_container};
 use convene_report::Reason;
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
@@ -36,7 +37,7 @@ impl Context {
         let spec = stateful_set
             .and_then(|object| object.spec)
             .unwrap_or_default();
-        if let Some(name) = pod::pvc_for_directory(&spec, self.config.pod_name(), &self.data.path) {
+        if let Some(name) = pvc_for_directory(&spec, self.config.pod_name(), &self.data.path) {
             let claim = self.kube.get::<PersistentVolumeClaim>(&name).await?;
             let owner = claim.and_then(|claim| claim.owner_ref(&()));
             let owner = owner.ok_or(Error::Missing { name })?;

@@ -53,6 +53,40 @@ fn refuses_another_mount_path_before_any_write() {
 }
 
 #[test]
+fn ignores_a_sidecars_volume_at_the_same_path() {
+    // The images of the server and of its sidecar, and whether the sidecar is listed first.
+    for (server_image, sidecar_image, is_sidecar_first) in [
+        ("consul", "busybox", false),
+        // The sidecar is a client agent.
+        ("consul", "consul", true),
+        // No container is known to run Consul.
+        ("custom", "busybox", true),
+    ] {
+        let (kubernetes, [server, ..]) = three_stopped_servers();
+        let container = |name, image, volume| {
+            let mounts = json!([{"name": volume, "mountPath": server.data}]);
+            json!({"name": name, "image": image, "volumeMounts": mounts})
+        };
+        let mut containers = [
+            container("server", server_image, "data"),
+            container("sidecar", sidecar_image, "scratch"),
+        ];
+        if is_sidecar_first {
+            containers.reverse();
+        }
+        let pod =
+            json!({"containers": containers, "volumes": [{"name": "scratch", "emptyDir": {}}]});
+        kubernetes.apply(STATEFUL_SET, json!({"spec": {"template": {"spec": pod}}}));
+        assert_eq!(
+            recover(&server, &[BOTH_PEERS_STOPPED, "--yes"]),
+            (0, vec![]),
+            "{pod}"
+        );
+        assert_ne!(kubernetes.get(MARKER), Value::Null, "{pod}");
+    }
+}
+
+#[test]
 fn accepts_a_directory_that_may_be_on_no_pvc() {
     let cases: [fn(&Kubernetes, &mut LocalServer); 3] = [
         |_, server| set_claim(server, Value::Null),
