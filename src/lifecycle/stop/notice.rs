@@ -24,8 +24,15 @@ impl Shutdown<'_> {
             .unwrap_or(Timestamp::MAX);
         tokio::spawn(async move {
             let names = server_names(&agent, &notice.missing).await;
-            let details = describe_missing(&agent, &notice.missing, &names).await;
-            let message = message(&notice, &details, deadline, is_in_pod);
+            let tls_errors = tls_errors(&agent, &notice.missing).await;
+            let mut details = describe_missing(&names, &tls_errors);
+            if notice.is_needed_for_quorum {
+                details += &kill_warning(&tls_errors, is_in_pod);
+            }
+            let message = format!(
+                "the shutdown is waiting for {}. {details}This server stops anyway by {deadline:.0}",
+                notice.reason
+            );
             let missing = names.join(", ");
             let (reason, remaining_s) = (Reason::ShutdownDelayed, notice.remaining.as_secs());
             if notice.is_needed_for_quorum {
@@ -40,19 +47,23 @@ impl Shutdown<'_> {
     }
 }
 
-/// Explains why these servers don't count toward the quorum. One that fails the TLS handshake may
-/// well be healthy.
-async fn describe_missing(agent: &AgentClient, servers: &ServerAddrs, names: &[String]) -> String {
-    let queries = servers
-        .iter()
-        .map(|server| port::query_status(agent, *server, port::RESPONSE_TIMEOUT));
+/// Returns each server's TLS error, if it fails the handshake.
+async fn tls_errors(agent: &AgentClient, servers: &ServerAddrs) -> Vec<Option<String>> {
+    join_all(servers.iter().map(async |server| {
+        let result = port::query_status(agent, *server, port::RESPONSE_TIMEOUT).await;
+        let error = result.err().filter(|error| error.is_tls_failure())?;
+        Some(error.to_string())
+    }))
+    .await
+}
+
+/// Explains why these servers don't count toward the quorum.
+fn describe_missing(names: &[String], tls_errors: &[Option<String>]) -> String {
     let (mut text, mut down) = (String::new(), Vec::new());
-    for (name, result) in names.iter().zip(join_all(queries).await) {
-        match result {
-            Err(error) if error.is_tls_failure() => {
-                text += &format!("{name} could not be queried over TLS: {error}. ")
-            }
-            _ => down.push(name.as_str()),
+    for (name, tls_error) in names.iter().zip(tls_errors) {
+        match tls_error {
+            Some(error) => text += &format!("{name} could not be queried over TLS: {error}. "),
+            None => down.push(name.as_str()),
         }
     }
     if !down.is_empty() {
@@ -61,16 +72,17 @@ async fn describe_missing(agent: &AgentClient, servers: &ServerAddrs, names: &[S
     text
 }
 
-fn message(notice: &WaitNotice, details: &str, deadline: Timestamp, is_in_pod: bool) -> String {
-    let mut message = format!("the shutdown is waiting for {}. {details}", notice.reason);
-    if notice.is_needed_for_quorum {
-        message += if is_in_pod {
-            "Force-deleting this Pod would stop writes. "
-        } else {
-            "Killing this server would stop writes. "
-        };
-    }
-    format!("{message}This server stops anyway by {deadline:.0}")
+/// Warns against killing a server that the quorum needs. The outage is not certain if a missing
+/// server fails the TLS handshake, because that server may well be healthy.
+fn kill_warning(tls_errors: &[Option<String>], is_in_pod: bool) -> String {
+    let action = if is_in_pod {
+        "Force-deleting this Pod"
+    } else {
+        "Killing this server"
+    };
+    let is_certain = tls_errors.iter().all(Option::is_none);
+    let verb = if is_certain { "would" } else { "may" };
+    format!("{action} {verb} stop writes. ")
 }
 
 /// Returns each server's name, or its address if the name is unknown, as without an ACL token.
@@ -85,4 +97,23 @@ async fn server_names(agent: &AgentClient, servers: &ServerAddrs) -> Vec<String>
                 .map_or_else(|| address.to_string(), |peer| peer.node.clone())
         })
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::kill_warning;
+
+    #[test]
+    fn outage_is_uncertain_only_after_a_tls_failure() {
+        let failure = || Some("UnsupportedCertVersion".to_owned());
+        for (tls_errors, is_certain) in [
+            (vec![], true),
+            (vec![None], true),
+            (vec![failure()], false),
+            (vec![None, failure()], false),
+        ] {
+            let warning = kill_warning(&tls_errors, true);
+            assert_eq!(warning.contains("would"), is_certain, "{tls_errors:?}");
+        }
+    }
 }
