@@ -439,6 +439,19 @@ fn ctrl_c_aborts_a_save_immediately_and_cleans_up() {
 }
 
 #[test]
+fn recorded_update_strategy_keeps_unknown_fields() {
+    let cluster = MockCluster::without_majority();
+    let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"futureField": 1}});
+    cluster.kubernetes.apply(
+        "statefulsets/consul",
+        json!({"spec": {"updateStrategy": strategy}}),
+    );
+    cluster.touch("interrupt-change");
+    cluster.rescue(&["--yes"], 75);
+    assert_eq!(cluster.annotation()["strategy"], strategy);
+}
+
+#[test]
 fn ctrl_c_waits_for_a_change_in_progress() {
     let cluster = MockCluster::without_majority();
     cluster.touch("interrupt-change");

@@ -7,6 +7,7 @@ mod inspector;
 mod kubernetes;
 pub mod pod;
 pub(crate) mod redact;
+mod stateful_set;
 
 use crate::cluster::objects::Objects;
 use crate::cluster::{DataCounts, Known, RaftRole, Server, View, WriteAvailability};
@@ -29,6 +30,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 pub use kubernetes::view_of;
+pub use stateful_set::fetch_view;
 
 /// The delays before each re-query of a lagging server. Under write load, most followers lag
 /// briefly.
@@ -94,10 +96,10 @@ impl Collector {
     /// the StatefulSet or its Pods cannot be read.
     pub async fn collect(&mut self) -> Result<View, Failure> {
         let kube = &self.inspector.kube;
-        let Some(stateful_set) = kube.get(&self.name).await? else {
+        let Some(view) = fetch_view(kube, &self.name).await? else {
             return Err(not_found(kube, &self.name).await);
         };
-        let mut view = kubernetes::read(kube, stateful_set).await?;
+        let mut view = kubernetes::read(kube, view).await?;
         view.kubectl = self.inspector.kubectl.clone();
         self.query(&mut view, |_| true).await;
         // The responses are not simultaneous, so a leadership transfer can look like two leaders.

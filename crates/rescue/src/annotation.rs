@@ -3,7 +3,7 @@
 
 use super::action::Milestone;
 use convene_doctor::cluster::{RescueRecord, View};
-use convene_doctor::collect::view_of;
+use convene_doctor::collect::fetch_view;
 use convene_kubernetes::{Error, Kube};
 use convene_report::Failure;
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -50,7 +50,7 @@ async fn try_write(
     let missing_error = Error::Missing {
         name: name.to_owned(),
     };
-    let view = view_of(kube.get(name).await?.ok_or(missing_error)?);
+    let view = fetch_view(kube, name).await?.ok_or(missing_error)?;
     let mut record = view.rescue_record.clone().unwrap_or_default();
     if record.by != current_operator() && view.is_within(ABANDONED_AFTER, record.at) {
         return Ok(Some(OtherRescue {
@@ -65,7 +65,7 @@ async fn try_write(
     // strategy may have changed since an earlier run. While a rescue has paused rollouts, keep the
     // recorded original instead.
     if view.paused_strategy().is_none() {
-        record.strategy = json!(view.objects.stateful_set.update_strategy);
+        record.strategy = view.objects.spec_json["updateStrategy"].clone();
     }
     (record.by, record.at) = (current_operator(), view.now);
     record.done.extend(milestone.map(Milestone::stored_name));
@@ -97,7 +97,7 @@ pub async fn update_emptied(
 
 /// Reads the StatefulSet and its annotation. `None` unless the annotation is this operator's.
 async fn read_own(kube: &Kube, name: &str) -> Result<Option<(View, RescueRecord)>, Error> {
-    let Some(view) = kube.get(name).await?.map(view_of) else {
+    let Some(view) = fetch_view(kube, name).await? else {
         return Ok(None);
     };
     let record = view.rescue_record.clone();

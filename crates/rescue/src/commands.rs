@@ -691,7 +691,7 @@ impl CommandBuilder<'_> {
             "controller": true,
         });
         let pod = json!({
-            "apiVersion": "v1", "kind": "Pod", "spec": objects.pod_spec_of(&server.name),
+            "apiVersion": "v1", "kind": "Pod", "spec": objects.pod_spec_json_of(&server.name),
             "metadata": {
                 "name": server.name, "labels": metadata.labels, "annotations": metadata.annotations,
                 "ownerReferences": [owner],

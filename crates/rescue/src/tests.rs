@@ -182,6 +182,33 @@ fn helper_pod_inherits_server_resources_and_service_account() {
     }
 }
 
+#[test]
+fn copies_of_the_template_keep_unknown_fields() {
+    let mut view = healthy(3);
+    let spec = &mut view.objects.spec_json["template"]["spec"];
+    let volume = json!({"name": "tls", "futureSource": {}});
+    spec["volumes"] = json!([{"name": "data", "emptyDir": {}}, volume]);
+    spec["containers"][0]["futureField"] = json!(true);
+    spec["containers"][0]["args"] = json!(["agent", "-bootstrap-expect=1"]);
+    let mut template = view.objects.spec_json["template"].clone();
+
+    let claim = json!({"name": "data", "persistentVolumeClaim": {"claimName": "data-consul-1"}});
+    assert_eq!(
+        created_pod(&view, &Action::CreatePod(name(1)))["spec"],
+        json!({
+            "containers": template["spec"]["containers"], "volumes": [volume, claim],
+            "hostname": "consul-1", "subdomain": "consul",
+        })
+    );
+
+    template["spec"]["containers"][0]["args"][1] = json!("-bootstrap-expect=3");
+    let patch = commands(&view, &Action::FixBootstrapExpect).remove(1);
+    assert!(
+        matches!(&patch, StepCommand::Write { content, .. } if content["spec"]["template"] == template),
+        "{patch:?}"
+    );
+}
+
 /// Other versions of convene read these names from the annotation.
 #[test]
 fn milestones_keep_their_stored_names() {

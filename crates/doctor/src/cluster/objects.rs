@@ -21,6 +21,7 @@ use k8s_openapi::api::rbac::v1::Role;
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
+use serde_json::{Value, json};
 use std::path::Path;
 
 /// The arguments that Consul's image uses if the manifest has none.
@@ -33,6 +34,9 @@ pub struct Objects {
     /// StatefulSet too.
     pub metadata: ObjectMeta,
     pub stateful_set: StatefulSetSpec,
+    /// `stateful_set` with the fields that are newer than its type. Whatever is written back to
+    /// Kubernetes must be copied from here.
+    pub spec_json: Value,
     pub pod_spec: PodSpec,
     /// The container that runs the agent.
     pub container: Container,
@@ -87,6 +91,7 @@ impl Objects {
         }
         Self {
             metadata: object.metadata,
+            spec_json: json!(stateful_set),
             stateful_set,
             pod_spec,
             container,
@@ -183,6 +188,21 @@ impl Objects {
                 ..Volume::default()
             });
         }
+        spec
+    }
+
+    /// Like [`Self::pod_spec_of`], but keeps the fields that [`PodSpec`] lacks.
+    pub fn pod_spec_json_of(&self, server: &str) -> Value {
+        let mut spec = self.spec_json["template"]["spec"].clone();
+        let mut volumes = spec["volumes"].as_array().cloned().unwrap_or_default();
+        for name in self.claim_templates() {
+            volumes.retain(|volume| volume["name"] != name);
+            let claim = json!({"claimName": format!("{name}-{server}")});
+            volumes.push(json!({"name": name, "persistentVolumeClaim": claim}));
+        }
+        spec["volumes"] = Value::Array(volumes);
+        spec["hostname"] = json!(server);
+        spec["subdomain"] = json!(self.stateful_set.service_name);
         spec
     }
 

@@ -73,9 +73,8 @@ fn new_server(stateful_set: &str, ordinal: u32) -> Server {
     }
 }
 
-/// Builds a view from the StatefulSet and its related objects, without querying any agent.
-pub async fn read(kube: &Kube, stateful_set: StatefulSet) -> Result<View, Error> {
-    let mut view = view_of(stateful_set);
+/// Adds the StatefulSet's related objects to its view, without querying any agent.
+pub async fn read(kube: &Kube, mut view: View) -> Result<View, Error> {
     let (name, objects) = (&view.name, &mut view.objects);
     let (selector, marker, warnings_selector) = (
         objects.selector(),

@@ -62,8 +62,8 @@ mod tests {
             assert_eq!(outcome_after(&view, roll_back(&[2])), expected);
         }
         assert_eq!(outcome_after(&view, Action::FixBootstrapExpect), Ok(()));
-        let pod = view.objects.stateful_set.template.spec.as_mut().unwrap();
-        pod.containers[0].args = Some(vec!["-bootstrap-expect=1".into()]);
+        let pod = &mut view.objects.spec_json["template"]["spec"];
+        pod["containers"][0]["args"] = json!(["-bootstrap-expect=1"]);
         assert_eq!(
             outcome_after(&view, Action::FixBootstrapExpect),
             Err(Needs::Operator)

@@ -5,7 +5,7 @@ use crate::action::{Action, Blocker, Milestone};
 use convene_consul::log::LogPattern;
 use convene_doctor::cluster::{PodState, RaftRole, Server, View, names};
 use k8s_openapi::jiff::SignedDuration;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 /// How long a new server may take to become a voter. Consul itself waits 10 to 25 s.
 const PROMOTION_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
@@ -155,10 +155,7 @@ pub fn correct_bootstrap_expect(situation: &Situation) -> RuleResult {
 /// Returns the Pod template with `bootstrap_expect` changed from 1 to the replica count. `None` if
 /// the template has no such setting.
 pub fn template_with_corrected_expect(view: &View) -> Option<Value> {
-    replace_expect_of_one(
-        &json!(view.objects.stateful_set.template),
-        view.servers.len(),
-    )
+    replace_expect_of_one(view.objects.spec_json.get("template")?, view.servers.len())
 }
 
 /// Replaces each `bootstrap_expect` of 1 with `replicas`. Edits the template as JSON text, to find
