@@ -122,6 +122,21 @@ pub struct InjectArgs {
         hide_possible_values = true
     )]
     pub pod_services: Option<bool>,
+    /// Take a dead node's server out of your Services in seconds
+    ///
+    /// This adds a Role that may patch the status of the servers' Pods, which someone with only the
+    /// `admin` role cannot grant. The value is true if you omit it, and false removes the Role. By
+    /// default, the choice of an earlier run is kept.
+    #[arg(
+        long,
+        env = "CONVENE_FAST_FAILOVER",
+        value_name = "BOOL",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true",
+        hide_possible_values = true
+    )]
+    pub fast_failover: Option<bool>,
 }
 
 #[derive(Debug, Args)]

@@ -139,6 +139,7 @@ fn inject_objects(chart: &Chart) -> String {
     ];
     [
         chart.get("consul-server", &kinds),
+        chart.get("consul-server-failover", &["Role", "RoleBinding"]),
         chart.per_pod_services(1),
     ]
     .join("---\n")

@@ -34,6 +34,7 @@ pub struct Applied {
     pub set: Value,
     pub created: Vec<Value>,
     pub updated: Vec<Update>,
+    pub removed: Vec<Value>,
 }
 
 /// A change to an object other than the StatefulSet.
@@ -74,6 +75,9 @@ pub fn apply(plan: &Plan, manifest: &mut Manifest, position: Position) -> Applie
                 why: "to match these servers and this version of convene",
             });
         }
+    }
+    for object in &plan.unwanted {
+        applied.removed.extend(manifest.remove(object));
     }
     manifest.insert(position, applied.created.clone());
     applied

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
-/// A manifest: YAML with one or more documents, or one JSON object.
+/// A manifest: YAML with one or more documents, or JSON.
 pub struct Manifest {
     documents: Vec<Document>,
     is_json: bool,
@@ -36,7 +36,7 @@ impl Manifest {
         if text.contains('\r') && !text.contains('\n') {
             return Self::read(&text.replace('\r', "\n"));
         }
-        if let Ok(value) = serde_json::from_str::<Value>(text) {
+        if let Some(value) = parse_json(text) {
             let documents = vec![Document::new(text, value)];
             return Ok(Self {
                 documents,
@@ -98,6 +98,12 @@ impl Manifest {
         self.get_mut(position)
     }
 
+    /// Removes and returns the object that [`Self::find`] finds. It leaves a null until the
+    /// manifest is printed, so that other objects keep their positions.
+    pub fn remove(&mut self, object: &Value) -> Option<Value> {
+        self.find(object).map(Value::take)
+    }
+
     /// Inserts objects before the given position, so that `kubectl apply` creates them first.
     pub fn insert(&mut self, (document, item): Position, objects: Vec<Value>) {
         let Some(Document { value, .. }) = self.documents.get_mut(document) else {
@@ -105,7 +111,7 @@ impl Manifest {
         };
         // A JSON file holds a single value, so wrap that value in a `List` to make room for more.
         if self.is_json && !is_list(value) && !objects.is_empty() {
-            *value = json!({"apiVersion": "v1", "kind": "List", "items": [value.take()]});
+            *value = list(vec![value.take()]);
         }
         if is_list(value) {
             if let Some(Value::Array(items)) = value.get_mut("items") {
@@ -135,15 +141,17 @@ impl Manifest {
     }
 
     /// Returns the manifest's text, and the input line numbers of the comments that were dropped.
-    pub fn print(&self) -> Result<(String, Vec<usize>), Failure> {
+    pub fn print(mut self) -> Result<(String, Vec<usize>), Failure> {
         let (mut text, mut dropped_comment_lines) = (String::new(), Vec::new());
         let mut preceding_lines = 0;
-        for document in &self.documents {
+        for document in &mut self.documents {
             if document.value == document.original {
                 append_document(&mut text, &document.text);
             } else if self.is_json {
+                document.drop_removed_items();
                 text += &format!("{:#}\n", document.value);
             } else {
+                document.drop_removed_items();
                 let edited = document.edited_text()?;
                 append_document(&mut text, &edited);
                 dropped_comment_lines.extend(
@@ -189,6 +197,12 @@ impl Document {
         items.map(Vec::as_mut_slice).unwrap_or_default()
     }
 
+    fn drop_removed_items(&mut self) {
+        if let Some(Value::Array(items)) = self.value.get_mut("items") {
+            items.retain(|item| !item.is_null());
+        }
+    }
+
     /// Returns the separator and comments that precede the document's content.
     fn header(&self) -> &str {
         let lines = self.text.split_inclusive('\n');
@@ -199,6 +213,11 @@ impl Document {
     /// Returns the text for the current value. A document that is new or cannot be edited is
     /// printed from scratch, which drops every comment below the header.
     fn edited_text(&self) -> Result<String, Failure> {
+        if self.value.is_null() {
+            // The comments above a removed object may be the file's header.
+            let has_comment = self.header().contains('#');
+            return Ok(if has_comment { self.header() } else { "" }.to_owned());
+        }
         let text = self.text.replace("\r\n", "\n");
         match edit(&text, &self.original, &self.value) {
             Some(edited) if uses_crlf(&self.text) => Ok(edited.replace('\n', "\r\n")),
@@ -206,6 +225,23 @@ impl Document {
             None => Ok(self.header().to_owned() + &Layout::of(&text).render(&self.value)?),
         }
     }
+}
+
+/// Parses one JSON value, or the concatenated objects that `kubectl --local -o json` prints, which
+/// become a `List`.
+fn parse_json(text: &str) -> Option<Value> {
+    let stream = serde_json::Deserializer::from_str(text).into_iter();
+    let mut values: Vec<Value> = stream.collect::<Result<_, _>>().ok()?;
+    if values.len() < 2 {
+        return values.pop();
+    }
+    let documents = values.into_iter().map(|value| Document::new("", value));
+    let objects: Vec<Value> = documents.flat_map(|it| it.objects().to_vec()).collect();
+    objects.iter().all(Value::is_object).then(|| list(objects))
+}
+
+fn list(objects: Vec<Value>) -> Value {
+    json!({"apiVersion": "v1", "kind": "List", "items": Value::Array(objects)})
 }
 
 fn remove_api_server_fields(object: &mut Value, removed: &mut BTreeSet<&'static str>) {
@@ -245,6 +281,9 @@ fn uses_crlf(text: &str) -> bool {
 
 /// Appends a document, after the newline and the separator that it needs.
 fn append_document(text: &mut String, document: &str) {
+    if document.is_empty() {
+        return;
+    }
     let has_separator = document
         .lines()
         .find(|line| has_content(line) || is_separator(line))

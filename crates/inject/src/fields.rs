@@ -46,6 +46,9 @@ pub fn touched(before: &Value, applied: &Applied) -> TouchedFields {
             &update.after,
         );
     }
+    for object in &applied.removed {
+        fields.removed.add(&title(object));
+    }
     fields
 }
 

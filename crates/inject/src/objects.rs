@@ -2,9 +2,9 @@
 //! StatefulSet. They are the chart's objects, renamed for that StatefulSet.
 
 use crate::ports::add_port;
-use crate::template::{TEMPLATE_SET, template};
+use crate::template::{TEMPLATE_FAILOVER, TEMPLATE_SERVICE, TEMPLATE_SET, template};
 use crate::typed::typed;
-use crate::values::{is_superset, items, object_at, remove, strings};
+use crate::values::{is_superset, items, object_at, push, remove, strings};
 use convene_kubernetes::pod::{POD_NAME_LABEL, REACHABLE};
 use convene_pod::budget::only_stateful_pods;
 use serde_json::{Value, json};
@@ -15,6 +15,10 @@ const LABEL: &str = "convene.dev/stateful-set";
 /// Builds the objects for one StatefulSet.
 pub struct ObjectBuilder<'a> {
     pub stateful_set: &'a str,
+    /// The StatefulSet's namespace, if the manifest names it.
+    pub namespace: Option<&'a Value>,
+    /// The StatefulSet's Pod selector.
+    pub selector: Value,
     /// The names of the Pods that get a per-Pod Service and are listed in the Role. There may be
     /// more than the current replicas, to allow scaling up.
     pub pods: Vec<String>,
@@ -35,17 +39,46 @@ pub fn shared_name(stateful_set: &str) -> String {
     format!("{stateful_set}-convene")
 }
 
+/// Returns the name of the Role and the RoleBinding for fast failover.
+pub fn failover_name(stateful_set: &str) -> String {
+    format!("{stateful_set}-convene-failover")
+}
+
+/// Whether an earlier run has generated this object.
+pub fn is_generated(object: &Value) -> bool {
+    !object["metadata"]["labels"][LABEL].is_null()
+}
+
 impl ObjectBuilder<'_> {
     pub fn service_account(&self) -> Value {
-        self.object("ServiceAccount", &shared_name(self.stateful_set))
+        let name = shared_name(self.stateful_set);
+        self.object(template("ServiceAccount", TEMPLATE_SET), &name)
     }
 
-    pub fn role(&self) -> Value {
-        let mut role = self.object("Role", &shared_name(self.stateful_set));
-        let list_pods = json!({"apiGroups": [""], "resources": ["pods"], "verbs": ["list"]});
+    /// Returns convene's Role and its RoleBinding.
+    pub fn access(&self) -> [Value; 2] {
+        let name = shared_name(self.stateful_set);
+        let mut role = self.role(TEMPLATE_SET, &name);
+        if self.lists_pods {
+            let rule = json!({"apiGroups": [""], "resources": ["pods"], "verbs": ["list"]});
+            push(&mut role, "rules", rule);
+        }
+        [role, self.role_binding(TEMPLATE_SET, &name)]
+    }
+
+    /// Returns the Role that enables fast failover, and its RoleBinding.
+    pub fn failover_access(&self) -> [Value; 2] {
+        let name = failover_name(self.stateful_set);
+        [
+            self.role(TEMPLATE_FAILOVER, &name),
+            self.role_binding(TEMPLATE_FAILOVER, &name),
+        ]
+    }
+
+    fn role(&self, template_name: &str, name: &str) -> Value {
+        let mut role = self.object(template("Role", template_name), name);
         role["rules"] = items(&role["rules"])
             .filter_map(|rule| self.rule(rule))
-            .chain(self.lists_pods.then_some(list_pods))
             .collect();
         role
     }
@@ -73,9 +106,8 @@ impl ObjectBuilder<'_> {
         Some(rule)
     }
 
-    pub fn role_binding(&self) -> Value {
-        let name = shared_name(self.stateful_set);
-        let mut binding = self.object("RoleBinding", &name);
+    fn role_binding(&self, template_name: &str, name: &str) -> Value {
+        let mut binding = self.object(template("RoleBinding", template_name), name);
         binding["roleRef"]["name"] = json!(name);
         binding["subjects"][0]["name"] = json!(self.account);
         binding
@@ -84,10 +116,10 @@ impl ObjectBuilder<'_> {
     /// Returns the per-Pod Services. They repeat the `matchLabels` of the StatefulSet's `selector`,
     /// because EKS allows egress to a ClusterIP only if a NetworkPolicy matches the Service's
     /// selector. The running Pods may lack any other label of the template.
-    pub fn services(&self, selector: &Value) -> impl Iterator<Item = Value> {
+    pub fn services(&self) -> impl Iterator<Item = Value> {
         self.pods.iter().map(|pod| {
-            let mut service = self.object("Service", pod);
-            service["spec"]["selector"] = selector["matchLabels"].clone();
+            let mut service = self.object(template("Service", TEMPLATE_SERVICE), pod);
+            service["spec"]["selector"] = self.selector["matchLabels"].clone();
             let labels = object_at(&mut service, &["spec", "selector"]);
             labels[POD_NAME_LABEL] = json!(pod);
             labels[REACHABLE] = json!("true");
@@ -96,26 +128,44 @@ impl ObjectBuilder<'_> {
         })
     }
 
-    pub fn disruption_budget(&self, selector: &Value) -> Value {
-        let mut budget = self.object("PodDisruptionBudget", &shared_name(self.stateful_set));
-        budget["spec"]["selector"] = selector.clone();
+    pub fn disruption_budget(&self) -> Value {
+        let name = shared_name(self.stateful_set);
+        let mut budget = self.object(template("PodDisruptionBudget", TEMPLATE_SET), &name);
+        budget["spec"]["selector"] = self.selector.clone();
         object_at(&mut budget, &["spec", "selector"])["matchExpressions"] =
-            json!(only_stateful_pods(typed(selector)).match_expressions);
+            json!(only_stateful_pods(typed(&self.selector)).match_expressions);
         budget
     }
 
-    fn object(&self, kind: &str, name: &str) -> Value {
-        let mut object = template(kind).clone();
+    fn object(&self, template: &Value, name: &str) -> Value {
+        let mut object = template.clone();
         object["metadata"] = json!({"name": name, "labels": {LABEL: self.stateful_set}});
+        // A backup that selects the application's labels must include what the Pods need to start.
+        // Services don't get them, because monitors and `kubectl apply --prune` select by label.
+        if object["kind"] != "Service" {
+            add_missing_labels(&mut object, &self.selector["matchLabels"]);
+        }
         protect_from_pruning(&mut object);
+        if let Some(namespace) = self.namespace {
+            object["metadata"]["namespace"] = namespace.clone();
+        }
         object
+    }
+}
+
+fn add_missing_labels(object: &mut Value, wanted: &Value) {
+    let labels = object_at(object, &["metadata", "labels"]);
+    for (key, value) in wanted.as_object().into_iter().flatten() {
+        if labels.get(key).is_none() {
+            labels[key] = value.clone();
+        }
     }
 }
 
 /// Keeps Helm, Argo CD and Flux from deleting a generated object when convene is reverted, because
 /// the servers need it until the last one has been replaced. The user's own choices are kept.
 fn protect_from_pruning(object: &mut Value) {
-    if object["metadata"]["labels"][LABEL].is_null() || object["kind"] == "PodDisruptionBudget" {
+    if !is_generated(object) || object["kind"] == "PodDisruptionBudget" {
         return;
     }
     let annotations = object_at(object, &["metadata", "annotations"]);
@@ -138,6 +188,9 @@ fn protect_from_pruning(object: &mut Value) {
 /// Updates an object that an earlier run generated. Returns whether it changed.
 pub fn update_generated(object: &mut Value, wanted: &Value) -> bool {
     let before = object.clone();
+    if is_generated(object) {
+        add_missing_labels(object, &wanted["metadata"]["labels"]);
+    }
     protect_from_pruning(object);
     // Leave a load balancer alone, since any added ports would be exposed outside the cluster.
     if object["spec"]["type"] == "LoadBalancer" {

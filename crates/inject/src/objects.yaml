@@ -75,6 +75,27 @@ spec:
   selector:
     matchLabels: {app.kubernetes.io/name: consul, app.kubernetes.io/component: server}
 ---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: consul-server-failover
+rules:
+  # To mark a server as not ready when its node has died. RBAC cannot restrict this permission to
+  # one condition.
+  # Without it: the `consul` Service routes connections to a dead server until Kubernetes marks the
+  # node NotReady.
+  - apiGroups: [""]
+    resources: [pods/status]
+    resourceNames: [consul-server-0, consul-server-1, consul-server-2, consul-server-3, consul-server-4]
+    verbs: [patch]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: consul-server-failover
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: consul-server-failover}
+subjects: [{kind: ServiceAccount, name: consul-server}]
+---
 # The per-Pod Services, each named after its Pod. A server advertises the Service's address, which
 # stays the same when the Pod is replaced. Servers prefer IPv4, so on a dual-stack cluster the
 # Service needs both families. On EKS, a NetworkPolicy allows egress to a Service only if it matches

@@ -11,6 +11,8 @@ pub struct Options {
     pub token_secret: Option<SecretKey>,
     /// Whether to add per-Pod Services.
     pub pod_services: Option<bool>,
+    /// Whether to grant the permission that enables fast failover.
+    pub fast_failover: Option<bool>,
 }
 
 /// A key of a Secret, written as `NAME[:KEY]`.

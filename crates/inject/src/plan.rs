@@ -3,6 +3,7 @@
 
 pub mod binary;
 mod companions;
+mod failover;
 pub mod init_container;
 mod remarks;
 pub mod token;
@@ -20,6 +21,7 @@ use convene_consul::Version;
 use convene_pod::checks::may_wait_for_dns;
 use convene_pod::{Form, Image};
 use convene_report::{Failure, Reason};
+use failover::FastFailover;
 use init_container::InitContainer;
 use serde_json::Value;
 use token::Token;
@@ -57,6 +59,8 @@ pub struct Plan {
     pub awaited_service: Option<String>,
     /// The objects that convene needs, including any that the manifest already has.
     pub companions: Vec<Value>,
+    /// The generated objects that the user no longer wants.
+    pub unwanted: Vec<Value>,
     /// The warnings about what the changes take away.
     pub warnings: Vec<String>,
     /// What the user must do to apply the output.
@@ -90,6 +94,12 @@ impl Plan {
         let account =
             custom_account(servers).map_or_else(|| shared_name(name(servers.set)), str::to_owned);
         let service = servers.objects.spec.service_name.clone();
+        let builder = companions::builder(servers, &account);
+        let failover = FastFailover::new(servers, options, form);
+        let mut warnings = remarks::warnings(servers, &placement, &account, has_services);
+        warnings.extend(failover.warning());
+        let mut next_steps = remarks::next_steps(servers, has_services);
+        next_steps.extend(failover.next_step(servers));
         Ok(Self {
             container_index: servers.container_index,
             form,
@@ -104,9 +114,13 @@ impl Plan {
             loses_default_token: loses_default_token(servers),
             declines_services,
             awaited_service: service.filter(|name| may_wait_for_dns(agent, name)),
-            companions: companions::objects(servers, &account, has_services)?,
-            warnings: remarks::warnings(servers, &placement, &account, has_services),
-            next_steps: remarks::next_steps(servers, has_services),
+            companions: companions::objects(servers, &builder, failover, has_services)?,
+            unwanted: match failover {
+                FastFailover::Revoked => builder.failover_access().into(),
+                _ => Vec::new(),
+            },
+            warnings,
+            next_steps,
             placement,
             account,
         })

@@ -3,13 +3,13 @@
 //! Ports are only ever added. The manifest may not show which setting takes precedence, and an
 //! unused port on a ClusterIP Service is harmless, whereas a missing one cuts a server off.
 
-use crate::template::template;
+use crate::template::{TEMPLATE_SERVICE, template};
 use convene_consul::config::{AgentConfig, ports};
 use serde_json::{Value, json};
 
 /// Returns the default ports, followed by any others that `configs` set.
 pub fn service_ports(configs: &[AgentConfig]) -> Vec<Value> {
-    let defaults = template("Service")["spec"]["ports"]
+    let defaults = template("Service", TEMPLATE_SERVICE)["spec"]["ports"]
         .as_array()
         .into_iter()
         .flatten();

@@ -3,9 +3,10 @@
 
 use crate::apply::Applied;
 use crate::fields::title;
+use crate::objects::failover_name;
 use crate::plan::Plan;
 use crate::read::placement::Placement;
-use crate::values::items;
+use crate::values::{items, name};
 use convene_pod::Form;
 use serde_json::Value;
 
@@ -16,9 +17,12 @@ pub fn summarize(before: &Value, plan: &Plan, applied: &Applied) -> Vec<String> 
         lines.push("added the labels, annotations and settings that convene relies on".to_owned());
     }
     let by_kind = applied.created.chunk_by(|a, b| a["kind"] == b["kind"]);
-    lines.extend(by_kind.map(created));
+    lines.extend(by_kind.map(|objects| created(objects, name(before))));
     for update in &applied.updated {
         lines.push(format!("updated {} {}", title(&update.after), update.why));
+    }
+    if !applied.removed.is_empty() {
+        lines.push("removed the permission for fast failover".to_owned());
     }
     if lines.is_empty() {
         lines.push("unchanged, since it already has convene".to_owned());
@@ -111,13 +115,17 @@ fn stateful_set_changes(before: &Value, after: &Value, plan: &Plan) -> Vec<Strin
 }
 
 /// Describes new objects of one kind.
-fn created(objects: &[Value]) -> String {
+fn created(objects: &[Value], stateful_set: &str) -> String {
     let what = match objects[0]["kind"].as_str().unwrap_or_default() {
         "Service" => &format!(
             "{} Services, so that each server keeps its address and its vote",
             objects.len()
         ),
         "ServiceAccount" => "a ServiceAccount, so that only the servers get convene's permissions",
+        "Role" if name(&objects[0]) == failover_name(stateful_set) => {
+            "a Role for fast failover, so that the leader can mark a server on a dead node as not \
+             ready"
+        }
         "Role" => "a Role, so that the servers can detect stale data and restart one at a time",
         "RoleBinding" => "a RoleBinding, which gives that Role to the servers",
         "PodDisruptionBudget" => {

@@ -1,6 +1,7 @@
 //! Decides which objects accompany the StatefulSet.
 
-use crate::objects::{ObjectBuilder, shared_name};
+use super::failover::FastFailover;
+use crate::objects::{ObjectBuilder, is_generated, shared_name};
 use crate::ports::service_ports;
 use crate::read::Servers;
 use crate::read::config::port_settings;
@@ -11,44 +12,47 @@ use convene_pod::volumes::{is_templated, mounts, volume_of};
 use convene_report::{Failure, Reason};
 use serde_json::Value;
 
-/// Returns the objects that convene needs, including any that an earlier run has already added
-/// to the manifest.
-pub(super) fn objects(
-    servers: &Servers,
-    account: &str,
-    has_services: bool,
-) -> Result<Vec<Value>, Failure> {
-    let stateful_set = name(servers.set);
+pub(super) fn builder<'a>(servers: &Servers<'a>, account: &'a str) -> ObjectBuilder<'a> {
     let pods: Vec<String> = servers
         .pod_names()
         .take(generated_replicas(servers))
         .collect();
-    let builder = ObjectBuilder {
-        stateful_set,
+    ObjectBuilder {
+        stateful_set: name(servers.set),
+        namespace: servers.set["metadata"].get("namespace"),
+        selector: servers.selector(),
         claims: claims(servers, &pods),
         pods,
         account,
         lists_pods: grants_pod_list(servers),
         reads_any_stateful_set: generated_namesake(servers).is_some(),
         ports: service_ports(&port_settings(&servers.agent)),
-    };
+    }
+}
+
+/// Returns the objects that convene needs, including any that an earlier run has already added
+/// to the manifest.
+pub(super) fn objects(
+    servers: &Servers,
+    builder: &ObjectBuilder,
+    failover: FastFailover,
+    has_services: bool,
+) -> Result<Vec<Value>, Failure> {
     let mut objects = Vec::new();
-    if account == shared_name(stateful_set) {
+    if builder.account == shared_name(builder.stateful_set) {
         objects.push(builder.service_account());
     }
     if custom_role(servers).is_none() {
-        objects.extend([builder.role(), builder.role_binding()]);
+        objects.extend(builder.access());
+    }
+    if failover == FastFailover::On {
+        objects.extend(builder.failover_access());
     }
     if has_services {
-        objects.extend(builder.services(&servers.selector()));
+        objects.extend(builder.services());
     }
     if needs_disruption_budget(servers) {
-        objects.push(builder.disruption_budget(&servers.selector()));
-    }
-    if let Some(namespace) = servers.set["metadata"].get("namespace") {
-        for object in &mut objects {
-            object["metadata"]["namespace"] = namespace.clone();
-        }
+        objects.push(builder.disruption_budget());
     }
     // A Service that does not select on `REACHABLE` is the user's own and must not be modified,
     // so fail if it has the name of a per-Pod Service.
@@ -75,9 +79,12 @@ pub(super) fn objects(
 }
 
 fn needs_disruption_budget(servers: &Servers) -> bool {
-    // With one server, a budget protects nothing, and blocks the drain if that server crashes.
-    // Never add a second budget, since a Pod that matches two cannot be evicted.
-    servers.set["spec"]["replicas"] != 1 && servers.own_budget().is_none()
+    match servers.own_budget() {
+        // Never add a second budget, since a Pod that matches two cannot be evicted.
+        Some(budget) => is_generated(budget) && name(budget) == shared_name(name(servers.set)),
+        // With one server, a budget protects nothing, and blocks the drain if that server crashes.
+        None => servers.set["spec"]["replicas"] != 1,
+    }
 }
 
 /// Returns the names of the PVCs that the agents in these Pods mount.

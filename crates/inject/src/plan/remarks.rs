@@ -169,15 +169,20 @@ fn recreation_step(servers: &Servers) -> Option<String> {
     } else {
         return None;
     };
-    let namespace = metadata["namespace"]
-        .as_str()
-        .map(|name| format!(" -n {}", quoted(name)))
-        .unwrap_or_default();
     Some(format!(
         "{advice}, delete the StatefulSet without its Pods: kubectl delete statefulset {} \
-         --cascade=orphan{namespace}",
-        quoted(name(servers.set))
+         --cascade=orphan{}",
+        quoted(name(servers.set)),
+        namespace_flag(servers)
     ))
+}
+
+/// Returns kubectl's `-n` flag with a leading space, if the manifest names a namespace.
+pub(super) fn namespace_flag(servers: &Servers) -> String {
+    servers.set["metadata"]["namespace"]
+        .as_str()
+        .map(|name| format!(" -n {}", quoted(name)))
+        .unwrap_or_default()
 }
 
 /// Whether an image comes from a registry other than the well-known public ones.

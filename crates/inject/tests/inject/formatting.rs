@@ -112,3 +112,21 @@ fn unusual_line_endings_are_understood() {
     let mixed = format!("{}---\nkind: Secret\n", SERVERS.replace('\n', "\r\n"));
     assert!(inject(&mixed).manifest.contains("# an odd number\r\n"));
 }
+
+#[test]
+fn concatenated_json_objects_are_read_like_a_list() {
+    let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"}});
+    let list = |items: Value| json!({"apiVersion": "v1", "kind": "List", "items": items});
+    let expected = inject(&list(json!([service, plain()])).to_string()).manifest;
+    for first in [service.clone(), list(json!([service]))] {
+        let stream = format!("{first:#}\n{:#}\n", plain());
+        let output = convene_inject::inject(&stream, IMAGE).unwrap();
+        assert_eq!(output.manifest, expected);
+    }
+    let unrelated = format!("{service:#}\n{service:#}\n");
+    let output = convene_inject::inject(&unrelated, IMAGE).unwrap();
+    assert_eq!(output.manifest, unrelated);
+    let truncated = format!("{:#}\n{{\"kind\": ", plain());
+    let failure = convene_inject::inject(&truncated, IMAGE).unwrap_err();
+    assert_eq!(failure.reason, Reason::InvalidConfiguration);
+}

@@ -11,9 +11,11 @@
 
 mod access;
 mod adoption;
+mod failover;
 mod formatting;
 mod hazards;
 mod inert_words;
+mod labels;
 mod mistakes;
 mod options;
 mod other_workloads;

@@ -50,7 +50,8 @@ fn leaves(manifest: &str) -> Option<BTreeSet<(String, String)>> {
     let mut leaves = BTreeSet::new();
     let options = serde_saphyr::options! { legacy_octal_numbers: true };
     for object in without_lists(serde_saphyr::from_multiple_with_options(manifest, options).ok()?) {
-        let title = format!("{}{}", object["kind"], object["metadata"]["name"]);
+        let [kind, name] = [&object["kind"], &object["metadata"]["name"]].map(Value::to_string);
+        let title = format!("{}/{name}", kind.to_lowercase()).replace('"', "");
         collect(&title, &object, &mut leaves);
     }
     Some(leaves)

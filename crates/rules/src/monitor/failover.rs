@@ -8,6 +8,16 @@
 //! Followers track reachability too, so that a newly elected leader can act immediately.
 //!
 //! The feature is enabled by the RBAC permission to patch `pods/status`.
+//!
+//! It must not mark a Pod that refuses connections, as a restarting server's does, or while this
+//! server is itself cut off, if no ready majority would remain, or if Kubernetes would then delete
+//! the Pod.
+//!
+//! Two other mechanisms do more harm when they misjudge a server:
+//!
+//! - Clearing the label `convene.dev/reachable` needs no further permission, but also cuts the
+//!   server off from Raft. A healthy voter then stays out for as long as it cannot restore the label.
+//! - Evicting the Pod restarts a healthy server in a partition, which costs its sessions.
 
 use crate::rollout::{is_below_partition, is_up_to_date};
 use crate::view::Replicas;

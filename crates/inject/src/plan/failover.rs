@@ -1,0 +1,55 @@
+//! Decides whether the servers get the permission that enables fast failover.
+
+use super::remarks::namespace_flag;
+use crate::objects::failover_name;
+use crate::options::Options;
+use crate::read::Servers;
+use crate::values::name;
+use convene_pod::Form;
+use convene_report::quoted;
+
+/// What to do about fast failover's Role and RoleBinding.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum FastFailover {
+    Off,
+    /// Add or update them.
+    On,
+    /// Remove them, for `--fast-failover=false`.
+    Revoked,
+    /// The user wants them, but convene does not run alongside the agent.
+    Ineffective,
+}
+
+impl FastFailover {
+    pub(super) fn new(servers: &Servers, options: &Options, form: Form) -> Self {
+        let earlier_role = servers.sibling("Role", &failover_name(name(servers.set)));
+        match options.fast_failover {
+            Some(false) => Self::Revoked,
+            None if earlier_role.is_none() => Self::Off,
+            _ if form.exits_before_agent() => Self::Ineffective,
+            _ => Self::On,
+        }
+    }
+
+    pub(super) fn warning(self) -> Option<String> {
+        (self == Self::Ineffective).then(|| {
+            "--fast-failover has no effect with an init container or `run --exec`, because convene \
+             must run alongside the agent: use convene as the entrypoint, or pass \
+             --fast-failover=false"
+                .to_owned()
+        })
+    }
+
+    /// Neither `kubectl apply` nor Helm, Argo CD or Flux deletes the objects. They may exist even
+    /// if the input lacks them, as it does for a post-renderer.
+    pub(super) fn next_step(self, servers: &Servers) -> Option<String> {
+        (self == Self::Revoked).then(|| {
+            format!(
+                "if fast failover was on, revoke its permission after you apply: kubectl delete \
+                 role,rolebinding {} --ignore-not-found{}",
+                quoted(&failover_name(name(servers.set))),
+                namespace_flag(servers)
+            )
+        })
+    }
+}
