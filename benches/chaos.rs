@@ -5,8 +5,8 @@
 //! After each disturbance, all servers must become Ready voters again before a timeout. Each must
 //! still be in the original cluster, accept a write, and have every acknowledged write and one
 //! object of each kind in its local state. A planned step, such as a rollout or a scale-down, may
-//! pause writes only briefly. No agent may be restarted in place while its disk is healthy. On a
-//! violation, the run saves the servers' logs and fails.
+//! pause writes only briefly, and must not make fast failover mark a Pod. No agent may be restarted
+//! in place while its disk is healthy. On a violation, the run saves the servers' logs and fails.
 //!
 //! `CONVENE_CHAOS_SEED` replays the disturbances of an earlier run. `CONVENE_CHAOS_ONLY` selects
 //! kinds of disturbance, such as `delete,kill,wipe`. `CONVENE_CHAOS_STEPS` runs the given kinds
@@ -20,6 +20,7 @@
 
 use reqwest::Method;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
@@ -225,12 +226,21 @@ fn disturb(
         servers.provide_volumes(MAX_SERVERS - SERVERS + 2);
         let faulty_disks = disturbance.disks(servers);
         let after = disturbance.replicas_after(replicas);
+        let earlier_marks = marks(servers);
         let (writes, _) = servers.disturb(after, || disturbance.run(servers, replicas));
         println!("        healthy after {writes}");
         assert!(
             !disturbance.is_planned(setup, replicas) || writes.longest_pause() <= MAX_PAUSE,
             "a planned step paused writes for more than {MAX_PAUSE:?}"
         );
+        let new_marks = Vec::from_iter(&marks(servers) - &earlier_marks);
+        if !new_marks.is_empty() {
+            println!("        fast failover marked {new_marks:?}");
+            assert!(
+                !disturbance.is_planned(setup, replicas),
+                "a planned step marked a Pod"
+            );
+        }
         let agents = servers.agents();
         for agent in &agents {
             assert_eq!(cluster_id(servers, agent), first_cluster, "two clusters");
@@ -246,6 +256,12 @@ fn disturb(
         "{count} disturbances, {} acknowledged writes, none lost, one cluster",
         all_writes.acknowledged.len()
     );
+}
+
+/// Returns the names of the Events with which fast failover reported that it has marked a Pod.
+fn marks(servers: &TestNamespace) -> BTreeSet<String> {
+    let names = servers.kubectl("get events --field-selector=reason=ServerSilent --output=name");
+    names.lines().map(str::to_owned).collect()
 }
 
 /// Fails if convene has restarted an agent since `begun`, unless its disk is in `faulty_disks`.

@@ -21,10 +21,13 @@ use support::namespace::{
 use support::wait::{in_parallel, repeat_during};
 use support::writer::{Writer, Writes};
 
-const SETUPS: [&str; 6] = [
+/// An injected manifest with fast failover and Consul's default Raft timing.
+const INJECTED: &str = "injected-failover";
+const SETUPS: [&str; 7] = [
     "convene",
     "locks",
     "fast-failover",
+    INJECTED,
     "plain-services",
     "chart-shaped",
     "chart-shaped-fast",
@@ -39,7 +42,7 @@ const REPLICAS: usize = 3;
 /// The delay before each failure, which lets every server discover the current Pods.
 const SETTLE: Duration = Duration::from_secs(12);
 const WRITE_EVERY: Duration = Duration::from_millis(100);
-/// The target for `fast-failover`: writes that start this long after a node dies must succeed.
+/// The target for fast failover: writes that start this long after a node dies must succeed.
 const LAST_FAILURE_S: f64 = 8.0;
 /// The same target for a partition, with or without fast failover.
 const LAST_FAILURE_IN_CUT_S: f64 = 12.0;
@@ -208,10 +211,14 @@ fn print_table(runs: &[NodeRun]) -> Vec<String> {
                 ));
             }
         }
-        if setup != "fast-failover" || row == NodeFailure::DiskHangs {
+        if !["fast-failover", INJECTED].contains(&setup) || row == NodeFailure::DiskHangs {
             continue;
         }
-        if row != NodeFailure::Cut && last.median > LAST_FAILURE_S {
+        let name = format!("{name}, {setup}");
+        // Only the leader marks a Pod, and with the default timing an election takes 12 to 20 s.
+        let has_target =
+            row == NodeFailure::FollowerDies || row == NodeFailure::LeaderDies && setup != INJECTED;
+        if has_target && last.median > LAST_FAILURE_S {
             missed.push(format!("{name}: no failed write after {LAST_FAILURE_S} s"));
         }
         if fewest_ready < REPLICAS - 1 {

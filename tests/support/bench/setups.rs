@@ -12,14 +12,15 @@ pub struct BenchSetup {
     resource: &'static str,
     /// Directories in `deploy/components`.
     components: &'static [&'static str],
-    /// Whether the manifest goes through `convene inject`.
-    is_injected: bool,
+    /// The flags of `convene inject`, if the manifest goes through it.
+    inject_flags: Option<&'static str>,
 }
 
 const ENTRYPOINT: &str = "deploy/examples/entrypoint-dns.yaml";
 const INIT_CONTAINER: &str = "deploy/examples/init-container-selector.yaml";
+const OWN_STATEFUL_SET: &str = "benches/own-statefulset.yaml";
 
-const SETUPS: [BenchSetup; 12] = [
+const SETUPS: [BenchSetup; 13] = [
     BenchSetup::from_deploy_server("convene", &[]),
     BenchSetup::from_deploy_server("fast-failover", &["fast-failover"]),
     BenchSetup::from_deploy_server("init-container", &["init-container"]),
@@ -27,8 +28,9 @@ const SETUPS: [BenchSetup; 12] = [
     BenchSetup::from_deploy_server("refuse-reads", &["refuse-reads"]),
     BenchSetup::from_manifest("entrypoint-dns", ENTRYPOINT),
     BenchSetup::from_manifest("init-container-selector", INIT_CONTAINER),
-    BenchSetup::injected("entrypoint-injected", ENTRYPOINT),
-    BenchSetup::injected("init-container-injected", INIT_CONTAINER),
+    BenchSetup::injected("entrypoint-injected", ENTRYPOINT, ""),
+    BenchSetup::injected("init-container-injected", INIT_CONTAINER, ""),
+    BenchSetup::injected("injected-failover", OWN_STATEFUL_SET, "--fast-failover"),
     BenchSetup::from_manifest("plain-services", "benches/plain-services.yaml"),
     BenchSetup::from_manifest("chart-shaped", "benches/chart-shaped.yaml"),
     BenchSetup::from_manifest("chart-shaped-fast", "benches/chart-shaped-fast"),
@@ -53,13 +55,13 @@ impl BenchSetup {
             name,
             resource,
             components: &[],
-            is_injected: false,
+            inject_flags: None,
         }
     }
 
-    const fn injected(name: &'static str, resource: &'static str) -> Self {
+    const fn injected(name: &'static str, resource: &'static str, flags: &'static str) -> Self {
         Self {
-            is_injected: true,
+            inject_flags: Some(flags),
             ..Self::from_manifest(name, resource)
         }
     }
@@ -73,11 +75,11 @@ impl BenchSetup {
 
     /// Whether the setup runs convene with permission to read the StatefulSet.
     pub fn reads_stateful_set(&self) -> bool {
-        self.resource == "deploy/server" || self.is_injected
+        self.resource == "deploy/server" || self.inject_flags.is_some()
     }
 
     pub fn has_convene(&self) -> bool {
-        self.resource.starts_with("deploy/")
+        self.resource.starts_with("deploy/") || self.inject_flags.is_some()
     }
 
     /// Whether `convene run` supervises the agents.
@@ -101,10 +103,10 @@ impl BenchSetup {
         let patch = json!({"target": {"kind": "StatefulSet"}, "patch": json!(changes).to_string()});
         let patches = Vec::from_iter((!changes.is_empty()).then_some(patch));
         let manifest = servers.render(self.resource, self.components, json!(patches));
-        if !self.is_injected {
+        let Some(flags) = self.inject_flags else {
             return manifest;
-        }
+        };
         servers.write_file("example.yaml", &manifest);
-        servers.sh("convene inject example.yaml")
+        servers.sh(&format!("convene inject {flags} example.yaml"))
     }
 }
