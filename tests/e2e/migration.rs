@@ -128,7 +128,7 @@ fn reverting_the_manifest_removes_convene() {
         "-server, '-hcl=gossip_lan { suspicion_mult = 100 }',",
     );
     servers.write_file("consul.yaml", &manifest);
-    servers.sh("convene inject consul.yaml | kubectl apply -f -");
+    servers.sh("convene inject --fast-failover consul.yaml | kubectl apply -f -");
     servers.wait_for_cluster(3);
     let state = servers.store_whole_state(Acls::Off);
     servers.take_raft_snapshots();
@@ -141,6 +141,7 @@ fn reverting_the_manifest_removes_convene() {
     writes.assert_none_lost();
     assert!(writes.fewest_voters() >= 2);
     servers.assert_whole_state(&state);
+    assert_eq!(servers.kubectl("get role,rolebinding --output=name"), "");
     let autopilot = servers.request_any(Method::GET, "/v1/operator/autopilot/configuration", "");
     assert_eq!(autopilot["CleanupDeadServers"], true);
     let turn_off = "consul operator autopilot set-config -cleanup-dead-servers=false";

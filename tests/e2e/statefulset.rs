@@ -85,6 +85,42 @@ fn the_init_container_manifest_works() {
 }
 
 #[test]
+fn fast_failover_may_patch_only_the_status_of_the_servers_own_pods() {
+    let servers = TestNamespace::new(&[]);
+    servers.allow_root();
+    // The Pods stay unscheduled, because only their names and their ServiceAccount matter.
+    let manifest = parallel_manifest().replace(
+        "      containers:",
+        "      schedulerName: none\n      containers:",
+    );
+    servers.write_file("consul.yaml", &manifest);
+    servers.run_commands(PAGE, "1. Inject").unwrap();
+    servers.kubectl("apply -f consul.yaml");
+    servers.kubectl("run other-0 --image=none --overrides={\"spec\":{\"schedulerName\":\"none\"}}");
+    servers.wait_for("the Pods", || servers.get("pods").len() == 4);
+    let account = &servers.get("pod consul-0")[0]["spec"]["serviceAccountName"];
+    let user = format!(
+        "--as=system:serviceaccount:{}:{}",
+        servers.namespace,
+        account.as_str().unwrap()
+    );
+    let patch = |pod: &str| {
+        let change = r#"--patch={"status": {"message": "patched"}}"#;
+        servers.try_kubectl(&["patch", "pod", pod, "--subresource=status", change, &user])
+    };
+    let is_forbidden = |pod: &str| patch(pod).is_err_and(|error| error.contains("Forbidden"));
+    for pod in ["consul-0", "consul-1", "consul-2"] {
+        servers.retry("the permission", || patch(pod));
+    }
+    assert!(is_forbidden("other-0"));
+
+    let report = servers.sh("convene inject --fast-failover=false consul.yaml 2>&1 >/dev/null");
+    let (_, deletion) = report.split_once("kubectl delete role").unwrap();
+    servers.sh(&format!("kubectl delete role{deletion}"));
+    servers.wait_for("the revocation", || is_forbidden("consul-0"));
+}
+
+#[test]
 fn servers_get_their_first_volumes_under_writes() {
     const HEADING: &str = "Add volumes";
     let mut servers = TestNamespace::new(&[]);
