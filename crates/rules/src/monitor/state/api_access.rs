@@ -5,9 +5,9 @@ use crate::tracking::Streak;
 use convene_report::{Failure, Reason};
 use std::time::Duration;
 
-/// How long the API must deny a server before it warns. The client can take almost this long to
-/// load a token that the kubelet has renewed.
-const DENIAL_TOLERANCE: Duration = Duration::from_secs(60);
+/// How long the API must deny a server before it warns. The client can take 50 s to load a
+/// token that the kubelet has renewed, and a forbidden read is repeated after about 60 s.
+const DENIAL_TOLERANCE: Duration = Duration::from_secs(55);
 
 /// How the API server responded to a read of this server's Pod. Other errors are no evidence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,7 +88,7 @@ mod tests {
             (290, Allowed, None),
             // The Role is deleted.
             (300, Forbidden, None),
-            (360, Forbidden, Some(Reason::KubernetesForbidden)),
+            (359, Forbidden, Some(Reason::KubernetesForbidden)),
         ] {
             access.record(Duration::from_secs(second), response);
             let reason = access.warning().map(|warning| warning.reason);
