@@ -275,8 +275,8 @@ reasons! {
     /// Agents trust both CAs. To do: Distribute the ConfigMap `consul-ca` again to applications and
     /// to clients in other namespaces.
     AuthorityReplaced => Success,
-    /// The certificate of the certificate authority (CA) expires within 90 days. Once it has
-    /// expired, the servers reject each other's certificates. To do: [Replace the
+    /// The certificate of the certificate authority (CA) has expired, or expires within 90 days.
+    /// The servers then reject each other's certificates. To do: [Replace the
     /// CA](../security.md#a-new-certificate-authority).
     AuthorityEnds => Success,
     /// The management token was replaced, but the running servers still have the old one in memory.

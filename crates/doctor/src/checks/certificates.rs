@@ -7,7 +7,7 @@ use crate::cluster::{Server, View, names};
 use convene_consul::log::{LogPattern, sender_ip};
 use convene_network::certificate::{CA_EXPIRY_WARNING, REISSUE_COMMAND, REISSUE_PRECAUTION};
 use convene_pod::volumes::mount_at;
-use k8s_openapi::jiff::SignedDuration;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -247,12 +247,8 @@ pub fn certificate_expiring(view: &View) -> Option<Finding> {
 }
 
 pub fn ca_expiring(view: &View) -> Option<Finding> {
-    let expiry = view
-        .servers
-        .iter()
-        .filter_map(|server| server.disk.get()?.ca_expiry)
-        .min()
-        .filter(|expiry| expiry.duration_since(view.now) < CA_EXPIRY_WARNING)?;
+    let expiry = earliest_ca_expiry(view)
+        .filter(|expiry| (view.now..view.now + CA_EXPIRY_WARNING).contains(expiry))?;
     Some(Finding::for_stateful_set(
         view,
         format!("it expires at {expiry}"),
@@ -260,8 +256,36 @@ pub fn ca_expiring(view: &View) -> Option<Finding> {
     ))
 }
 
+pub fn ca_expired(view: &View) -> Option<Finding> {
+    let expiry = earliest_ca_expiry(view).filter(|expiry| *expiry < view.now)?;
+    let fix = if view.objects.consul_secure_pod.is_some() {
+        "rotate the CA, without the first rollout: docs/security.md#if-the-ca-has-already-expired"
+            .to_owned()
+    } else {
+        let servers = Vec::from_iter(&view.servers);
+        format!(
+            "# create a new CA, and add it to the CA file of every agent and application: \
+             consul tls ca create\n\
+             # put a certificate from the new CA into {}: {}\n{}",
+            certificate_locations(view, &servers),
+            create_certificate_command(view),
+            load_certificate_fix(view, &servers)
+        )
+    };
+    let details = format!("it expired at {expiry}");
+    Some(Finding::for_stateful_set(view, details, fix))
+}
+
+fn earliest_ca_expiry(view: &View) -> Option<Timestamp> {
+    view.servers
+        .iter()
+        .filter_map(|server| server.disk.get()?.ca_expiry)
+        .min()
+}
+
 #[cfg(test)]
 pub(super) mod tests {
+    use crate::checks::Severity;
     use crate::checks::fixtures::*;
     use convene_network::certificate::Unsupported;
 
@@ -312,6 +336,11 @@ pub(super) mod tests {
             |view| disk(view, 1).ca_expiry = "2026-03-31T00:00:00Z".parse().ok(),
             |view| disk(view, 1).ca_expiry = "2026-04-02T00:00:00Z".parse().ok(),
         ),
+        (
+            "AuthorityEnds",
+            |view| disk(view, 1).ca_expiry = JUST_NOW.parse().ok(),
+            |view| disk(view, 1).ca_expiry = None,
+        ),
     ];
 
     fn key_usage_error(sender: &str) -> String {
@@ -357,6 +386,34 @@ pub(super) mod tests {
         let fix = findings(&view).remove(0).1.fix;
         assert_eq!(fix.matches("kill -HUP").count(), 3, "{fix}");
         assert!(!fix.contains("delete pod"), "{fix}");
+    }
+
+    #[test]
+    fn expired_ca_explains_rejected_certificates() {
+        for has_consul_secure in [false, true] {
+            let mut view = after_one_restart();
+            if has_consul_secure {
+                add_consul_secure(&mut view);
+            }
+            disk(&mut view, 1).ca_expiry = JUST_NOW.parse().ok();
+            assert_eq!(severities(&view, "AuthorityEnds"), [Severity::Error]);
+            assert_eq!(crate::checks::causes(&view).len(), 1);
+            assert!(!advises(&view, "delete secret"));
+            assert_eq!(advises(&view, "kill -HUP"), !has_consul_secure);
+        }
+    }
+
+    /// The servers keep their connections, so the cluster can outlive its CA for a while.
+    #[test]
+    fn ca_is_a_warning_before_its_expiry_and_an_error_afterwards() {
+        for (expiry, severity) in [
+            ("2026-01-02T00:00:00Z", Severity::Warning),
+            (JUST_NOW, Severity::Error),
+        ] {
+            let mut view = example_cluster(3);
+            disk(&mut view, 1).ca_expiry = expiry.parse().ok();
+            assert_eq!(severities(&view, "AuthorityEnds"), [severity]);
+        }
     }
 
     #[test]

@@ -45,16 +45,19 @@ checks! {
          the quorum.",
         explained_by [
             DiskFull, LogSealed, CertificateRejected, ServerPortClosed, DataDiverged,
-            GossipKeyDiffers, WrongDatacenter, SameNodeId, SameNodeName, ServerService
+            GossipKeyDiffers, WrongDatacenter, SameNodeId, SameNodeName, ServerService,
+            AuthorityEnds
         ];
     WritesHang Error Outage [Agents] agents::writes_hang,
         "The leader responds, but does not complete writes, so Consul accepts none.",
         explained_by [NotStoring, DiskFull, LogSealed];
     OutOfMemory Error Cause [] crashes::out_of_memory,
         "A server ran out of memory and was killed by the kernel.";
+    AuthorityEnds Error Cause [ContainerFiles] certificates::ca_expired,
+        "The CA certificate has expired, so the servers reject each other's new connections.";
     CertificateRejected Error Cause [Logs, ContainerFiles] certificates::certificate_rejected,
         "The servers reject each other's TLS certificates.",
-        explained_by [WrongDatacenter];
+        explained_by [WrongDatacenter, AuthorityEnds];
     ServerPortClosed Error Cause [Logs, Agents] server_port::server_port_closed,
         "The servers are running, but cannot connect to each other's RPC port.";
     DataNotReadable Error Cause [Logs] disks::data_not_readable,
@@ -144,7 +147,8 @@ checks! {
     PodNotReady Error Related [] readiness::not_ready,
         "A server has not been ready for over a minute, which is longer than a normal startup.",
         explained_by [
-            DiskFull, LogSealed, NotStoring, CertificateRejected, ServerPortClosed, PodNotDeleted
+            DiskFull, LogSealed, NotStoring, CertificateRejected, ServerPortClosed, PodNotDeleted,
+            AuthorityEnds
         ];
     ProbePort Error Related [] manifests::probe_port,
         "The probes use a port that `convene run` does not listen on.";

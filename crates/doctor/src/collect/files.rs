@@ -186,8 +186,10 @@ impl Shell<'_> {
                 certificate::find_unsupported(pem.as_bytes(), ca.as_deref().map(str::as_bytes))
             }),
             certificate_lifetime: certificate.as_deref().and_then(certificate::lifetime),
+            ca_expiry: certificate.as_ref().zip(ca).and_then(|(chain, ca)| {
+                Some(certificate::ca_validity(chain.as_bytes(), ca.as_bytes())?.expiry)
+            }),
             certificate_expiry: certificate.and_then(|pem| certificate::expiry_times(&pem).next()),
-            ca_expiry: ca.and_then(|pem| certificate::expiry_times(&pem).max()),
             container_env_names: variables
                 .iter()
                 .flat_map(|names| names.lines())
