@@ -33,6 +33,19 @@ pub enum Unsupported {
     UnlistedCa,
 }
 
+/// Why Consul does not trust a certificate although its issuer is in the CA file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum UnfitIssuer {
+    #[error("its CA expired at {0}")]
+    Expired(Timestamp),
+    #[error("its CA is not valid yet")]
+    NotValidYet,
+    #[error("its issuer is not a CA, or may not sign certificates")]
+    NotACa,
+    #[error("its CA does not allow server authentication")]
+    NotForServers,
+}
+
 /// When a CA certificate expires, and its total validity period. Ordered by expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CaValidity {
@@ -71,6 +84,25 @@ pub fn check_server_use(der: &[u8], now: UnixTime) -> Result<(), CertificateErro
         Ok(Some(usage)) if usage.value.server_auth || usage.value.any => Ok(()),
         _ => Err(CertificateError::InvalidPurpose),
     }
+}
+
+/// Checks that a certificate in the CA file may issue server certificates at this time, by the
+/// rules of Go's `crypto/x509`. webpki applies none of them to a trust anchor.
+pub fn check_issuer(der: &[u8], now: UnixTime) -> Result<(), UnfitIssuer> {
+    let (_, certificate) = parse_x509_certificate(der).map_err(|_| UnfitIssuer::NotACa)?;
+    // Version 1 has no extensions, so it cannot be marked as a CA.
+    let is_ca = certificate.is_ca() || certificate.version() == X509Version::V1;
+    let may_sign = certificate
+        .key_usage()
+        .is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()));
+    if !is_ca || !may_sign {
+        return Err(UnfitIssuer::NotACa);
+    }
+    check_server_use(der, now).map_err(|error| match (error, not_after(der)) {
+        (CertificateError::Expired, Some(expiry)) => UnfitIssuer::Expired(expiry),
+        (CertificateError::NotValidYet, _) => UnfitIssuer::NotValidYet,
+        _ => UnfitIssuer::NotForServers,
+    })
 }
 
 /// Returns the validity of the CA that issued the first certificate in `chain`. With intermediate

@@ -92,6 +92,78 @@ fn certificate_in_the_ca_file_is_usable() {
     }
 }
 
+/// Returns a script that replaces `ca.pem` with a certificate of the same name and key.
+fn reissue_ca(days: i32, extensions: &str) -> String {
+    format!(
+        "printf '%s\\n' {extensions} >extensions
+        openssl req -new -key ca.key -subj /CN=ca |
+          openssl x509 -req -key ca.key -days {days} -extfile extensions -out ca.pem"
+    )
+}
+
+#[test]
+#[ignore = "needs consul, openssl"]
+fn convene_trusts_the_same_issuers_as_consul() {
+    const CA: &str = "basicConstraints=CA:TRUE";
+    const VERSION_1_CA: &str = "openssl req -config /dev/null -x509 -key ca.key -subj /CN=ca \
+        -out ca.pem $(openssl req -help 2>&1 | grep -o -e -x509v1)";
+    let expired = reissue_ca(-1, CA);
+    let renewed = format!("cp ca.pem valid.pem; {expired}; cat valid.pem >>ca.pem");
+    for (script, is_trusted) in [
+        (expired, false),
+        (reissue_ca(9, "basicConstraints=CA:FALSE"), false),
+        (reissue_ca(9, "subjectKeyIdentifier=hash"), false),
+        (reissue_ca(9, &format!("{CA} keyUsage=cRLSign")), false),
+        (
+            reissue_ca(9, &format!("{CA} extendedKeyUsage=clientAuth")),
+            false,
+        ),
+        (VERSION_1_CA.to_owned(), true),
+        (renewed, true),
+    ] {
+        let files = TlsFiles::issue(P256, P256, "").after(&script);
+        // Only the caller verifies a certificate, so every rejection is the caller's.
+        let flag = files
+            .flag("verify_server_hostname")
+            .replace("verify_incoming = true", "verify_incoming = false");
+        let consul = consul_binary();
+        let [mut peer, mut client, mut server] = ["peer", "client", "server"].map(LocalServer::new);
+        peer.run_plain(&consul, &["-server", "-bootstrap", "-node=peer", &flag]);
+        peer.until_leader();
+
+        let join = format!("-retry-join={}", peer.ip);
+        client.run_plain(&consul, &["-node=client", &join, &flag]);
+        let consul_trusts = client.until("Consul's verdict", || {
+            let has_leader = client.leader().is_some();
+            (has_leader || client.output().contains("x509: ")).then_some(has_leader)
+        });
+        assert_eq!(consul_trusts, is_trusted, "{script}");
+
+        let discover = format!("--discover=static:{}", peer.ip);
+        let options = ["--expect=3".to_owned(), discover];
+        start_with(&mut server, &consul, &options, &[&flag]);
+        let convene_trusts = server.until("convene's verdict", || {
+            let joins = server.log().iter().any(|line| line["rule"] == "Join");
+            let rejects = server.count_mentioning("PeerUnknown", "peer certificate") > 0;
+            (joins || rejects).then_some(joins)
+        });
+        assert_eq!(convene_trusts, is_trusted, "{script}");
+        assert_eq!(server.count("CertificateUnusable") == 0, is_trusted);
+    }
+}
+
+#[test]
+#[ignore = "needs consul, openssl"]
+fn expired_ca_is_reported_with_the_rotation_as_its_fix() {
+    let files = TlsFiles::issue(P256, P256, "").after(&reissue_ca(-1, "basicConstraints=CA:TRUE"));
+    let mut server = LocalServer::new("consul-server-0");
+    let flag = files.flag("verify_server_hostname");
+    let agent = server.consul(&consul_binary(), &["-server", &flag]);
+    assert_eq!(init(server.set("CONVENE_EXPECT", "1"), &[], &agent), 0);
+    let link = "docs/security.md#if-the-ca-has-already-expired";
+    assert_eq!(server.count_mentioning("CertificateUnusable", link), 1);
+}
+
 #[test]
 #[ignore = "needs consul, openssl"]
 fn printed_command_reissues_an_unsupported_certificate() {

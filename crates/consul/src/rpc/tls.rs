@@ -4,17 +4,19 @@ use crate::Error;
 use crate::credentials::Tls;
 use crate::credentials::certificates::Certificates;
 use convene_network::certificate::{
-    REISSUE_COMMAND, REISSUE_PRECAUTION, check_server_use, find_unsupported,
+    REISSUE_COMMAND, REISSUE_PRECAUTION, ca_validity, check_issuer, check_server_use,
+    find_unsupported,
 };
 use convene_report::{Failure, Reason};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
+    CertificateError, ClientConfig, DigitallySignedStruct, OtherError, RootCertStore,
+    SignatureScheme,
 };
 use std::sync::Arc;
 
@@ -28,28 +30,55 @@ pub(super) enum PeerVerifier {
 
 /// The certificates in the CA files.
 #[derive(Debug)]
-pub(super) struct Roots {
-    certificates: Vec<CertificateDer<'static>>,
-    webpki: Arc<WebPkiServerVerifier>,
+pub(super) struct Roots(Vec<CertificateDer<'static>>);
+
+impl Roots {
+    /// Verifies that a server certificate chains to a root that is [fit](check_issuer) at `now`. If
+    /// it chains only to an unfit one, the error says what is wrong with that root.
+    fn verify_chain(
+        &self,
+        certificate: &ParsedCertificate<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), rustls::Error> {
+        let verify_with = |roots: Vec<&CertificateDer<'_>>| {
+            let mut anchors = RootCertStore::empty();
+            anchors.add_parsable_certificates(roots.into_iter().cloned());
+            let algorithms = algorithms().all;
+            verify_server_cert_signed_by_trust_anchor(
+                certificate,
+                &anchors,
+                intermediates,
+                now,
+                algorithms,
+            )
+        };
+        let fit_roots = self.0.iter().filter(|root| check_issuer(root, now).is_ok());
+        let Err(error) = verify_with(fit_roots.collect()) else {
+            return Ok(());
+        };
+        for root in &self.0 {
+            if let Err(cause) = check_issuer(root, now)
+                && verify_with(vec![root]).is_ok()
+            {
+                // rustls prints this error with `Debug`, so pass its text.
+                let cause: Box<dyn std::error::Error + Send + Sync> = cause.to_string().into();
+                return Err(CertificateError::Other(OtherError(cause.into())).into());
+            }
+        }
+        Err(error)
+    }
 }
 
 impl PeerVerifier {
     /// Verifies peers as Consul does: always against the CA, and by hostname only if
     /// `verify_server_hostname` is set.
-    fn new(tls: &Tls, ca_bundle: &[u8]) -> Result<Self, Error> {
-        let certificates = parse_certificates(ca_bundle)?;
-        let mut store = RootCertStore::empty();
-        for certificate in &certificates {
-            store.add(certificate.clone()).map_err(tls_error)?;
+    pub(super) fn new(tls: &Tls, ca_bundle: &[u8]) -> Result<Self, Error> {
+        let roots = Roots(parse_certificates(ca_bundle)?);
+        if roots.0.is_empty() {
+            let reason = "the CA file has no certificate".to_owned();
+            return Err(Error::Tls { reason });
         }
-        let provider = Arc::new(convene_network::tls::provider());
-        let webpki = WebPkiServerVerifier::builder_with_provider(Arc::new(store), provider)
-            .build()
-            .map_err(tls_error)?;
-        let roots = Roots {
-            certificates,
-            webpki,
-        };
         Ok(if tls.unverified {
             Self::CaOnly(roots)
         } else {
@@ -70,6 +99,17 @@ pub(super) fn tls_config(tls: &Tls, certificates: &Certificates) -> Result<Clien
 pub fn diagnose_certificate(tls: &Tls, server_name: &str) -> Option<Failure> {
     let certificates = Certificates::read(tls).ok()?;
     let (file, identity) = (tls.cert_file.as_ref()?, certificates.identity.as_ref()?);
+    if let Some(ca) = ca_validity(identity, &certificates.ca_bundle)
+        && ca.expiry.as_second() < UnixTime::now().as_secs().cast_signed()
+    {
+        let message = format!(
+            "the CA of the certificate {} expired at {}, so the servers reject each other. Rotate \
+             the CA: see docs/security.md#if-the-ca-has-already-expired",
+            file.display(),
+            ca.expiry
+        );
+        return Some(Failure::new(Reason::CertificateUnusable, message));
+    }
     let problem = match find_unsupported(identity, Some(&certificates.ca_bundle)) {
         Some(cause) => format!(
             "{cause}. Consul itself is not affected. To reissue it with OpenSSL 3, run \
@@ -145,29 +185,24 @@ impl ServerCertVerifier for PeerVerifier {
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
-        ocsp: &[u8],
+        _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let (Self::CaAndHostname(roots) | Self::CaOnly(roots)) = self else {
             return Ok(ServerCertVerified::assertion());
         };
+        let certificate = ParsedCertificate::try_from(end_entity)?;
         // Go needs no chain for a certificate that is itself a root. webpki would reject it for
         // being a CA, before it has checked the key usage and the name.
-        let result = if roots.certificates.contains(end_entity) {
+        if roots.0.contains(end_entity) {
             check_server_use(end_entity, now)?;
-            verify_server_name(&ParsedCertificate::try_from(end_entity)?, name)
-                .map(|()| ServerCertVerified::assertion())
         } else {
-            roots
-                .webpki
-                .verify_server_cert(end_entity, intermediates, name, ocsp, now)
-        };
-        match result {
-            Err(rustls::Error::InvalidCertificate(
-                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) if matches!(self, Self::CaOnly(_)) => Ok(ServerCertVerified::assertion()),
-            result => result,
+            roots.verify_chain(&certificate, intermediates, now)?;
         }
+        if matches!(self, Self::CaAndHostname(_)) {
+            verify_server_name(&certificate, name)?;
+        }
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
