@@ -1,6 +1,6 @@
 //! `convene discover`: prints the other servers as a table or as JSON, and exits with 1 if there
-//! are none. Alongside a running agent, it also reports misconfigurations of its discovery and
-//! its ACL token (`lifecycle::wiring`). `convene doctor` parses these reports.
+//! are none. Alongside a running agent, it also reports misconfigurations of its discovery, its
+//! TLS files and its ACL token. `convene doctor` parses these reports.
 
 use super::{exit_code, find_agent, init_mismatch, log_config_warnings};
 use crate::cli::{DiscoverArgs, Output};
@@ -9,10 +9,12 @@ use crate::lifecycle::kubernetes::KubeApi;
 use crate::lifecycle::peers::{self, Search};
 use crate::lifecycle::wiring;
 use crate::volume::DataDir;
+use convene_consul::AgentClient;
+use convene_consul::rpc::diagnose_certificate;
 use convene_kubernetes::Kube;
 use convene_network::dns::Dns;
 use convene_report::{Failure, Reason};
-use convene_rules::discovery::{Discovery, Peer};
+use convene_rules::discovery::{Discovery, Peer, PeerStatus};
 use convene_rules::monitor::state::unauthorized_failure;
 use convene_rules::volume::PersistedState;
 use serde_json::json;
@@ -104,6 +106,7 @@ async fn diagnose_agent(
     }
     if let Ok(Some(_)) = consul.leader().await {
         if config.is_server() {
+            problems.extend(diagnose_tls_files(consul, discovery));
             if is_token_readable {
                 problems.extend(wiring::diagnose_token(consul).await);
             }
@@ -129,6 +132,24 @@ async fn diagnose_agent(
     }
     problems.extend(wiring::diagnose(config, discovery, state.in_cluster).await);
     problems
+}
+
+/// Reports TLS files with which a working server could not rejoin after a restart. Its agent still
+/// uses the files that it has loaded, while this process has read the current ones.
+///
+/// A failed handshake does not count if any peer responds, because the fault is then the other
+/// side's.
+fn diagnose_tls_files(consul: &AgentClient, discovery: &Discovery) -> Option<Failure> {
+    if let Some(problem) = diagnose_certificate(consul.rpc_tls.as_ref()?, &consul.rpc_server_name) {
+        return Some(problem);
+    }
+    if discovery.peers.iter().any(Peer::responds) {
+        return None;
+    }
+    let mut peers = discovery.peers.iter();
+    let peer = peers.find(|peer| matches!(peer.status, PeerStatus::TlsFailed(_)))?;
+    let message = format!("with the current TLS files, {} {}", peer.name, peer.status);
+    Some(Failure::new(Reason::CertificateUnusable, message))
 }
 
 /// Prints a header and one line for each server. Prints nothing if there is no server.

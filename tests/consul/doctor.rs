@@ -1,5 +1,6 @@
 //! Tests what `convene doctor` relies on: the recovery that it recommends, and convene's diagnoses.
 
+use nix::sys::signal::Signal;
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::fs;
@@ -10,7 +11,9 @@ use support::command::consul_binary;
 use support::deadline::BoundedOutput;
 use support::fake_agent::SINGLE_SERVER;
 use support::kubernetes::Kubernetes;
-use support::local_cluster::until_voters;
+use support::local_cluster::{
+    create_certificates, start_with, three_servers, until_all_ready, until_voters,
+};
 use support::server::{LocalServer, new_ip};
 use support::subcommands::recover;
 
@@ -91,6 +94,74 @@ fn create_token(server: &LocalServer, rules: &str) -> String {
     })
 }
 
+/// Runs `convene discover`, and returns the reasons of its problems.
+fn problems(discover: &mut Command) -> Value {
+    let output = discover.arg("--output=json").bounded_output().unwrap();
+    let output: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let problems = output["problems"].as_array().unwrap().iter();
+    Value::from_iter(problems.map(|problem| problem["reason"].clone()))
+}
+
+/// The agent keeps working with the files that it has loaded, until it restarts.
+#[test]
+#[ignore = "needs consul"]
+fn discover_reports_tls_files_that_would_not_survive_a_restart() {
+    const FILES: [&str; 3] = [
+        "consul-agent-ca.pem",
+        "dc1-server-consul-0.pem",
+        "dc1-server-consul-0-key.pem",
+    ];
+    let consul = consul_binary();
+    let [good, foreign] = [(); 2].map(|()| {
+        let directory = tempfile::tempdir().unwrap();
+        create_certificates(&consul, directory.path());
+        directory
+    });
+    let install = |server: &LocalServer, from: &Path, names: &[&str]| {
+        for name in names {
+            fs::copy(from.join(name), server.file(name)).unwrap();
+        }
+    };
+    let (mut servers, options) = three_servers();
+    for server in &mut servers {
+        install(server, good.path(), &FILES);
+        let [ca, cert, key] = FILES.map(|name| server.file(name));
+        let tls = format!(
+            "-hcl=tls {{ internal_rpc {{ ca_file = {ca:?}, cert_file = {cert:?}, \
+             key_file = {key:?}, verify_incoming = true, verify_server_hostname = true }} }}"
+        );
+        start_with(server, &consul, &options, &[&tls]);
+    }
+    until_all_ready(&servers);
+    let server = &servers[0];
+    let until_problems = |expected: Value| {
+        server.until(&expected.to_string(), || {
+            (problems(&mut server.convene(["discover"])) == expected).then_some(())
+        });
+    };
+    // Another CA, another certificate, a key that does not match, and all of them together.
+    for names in [&FILES[..1], &FILES[1..], &FILES[2..], &FILES[..]] {
+        install(server, foreign.path(), names);
+        until_problems(json!(["CertificateUnusable"]));
+        install(server, good.path(), &FILES);
+        until_problems(json!([]));
+    }
+    fs::remove_file(server.file(FILES[1])).unwrap();
+    until_problems(json!(["CertificateUnusable"]));
+
+    // If only one peer fails the handshake, the fault is that peer's.
+    install(server, good.path(), &FILES);
+    install(&servers[2], foreign.path(), &FILES);
+    servers[2].signal(Signal::SIGHUP);
+    server.until("the peer's new certificate", || {
+        let output = server.convene(["discover"]).bounded_output().unwrap();
+        let table = String::from_utf8_lossy(&output.stdout);
+        table.contains("peer certificate").then_some(())
+    });
+    server.until_leader();
+    assert_eq!(problems(&mut server.convene(["discover"])), json!([]));
+}
+
 /// `doctor` relays the problems that `convene discover` reports in each Pod.
 #[test]
 #[ignore = "needs consul"]
@@ -115,13 +186,6 @@ fn discover_reports_a_token_that_does_not_work() {
             format!(r#"agent_prefix "{prefix}" {{ policy = "write" }} operator = "{operator}""#);
         create_token(&server, &rules)
     });
-    let problems = |variable: &str, value: &str| {
-        let mut discover = server.convene(["discover", "--output=json"]);
-        let output = discover.env(variable, value).bounded_output().unwrap();
-        let output: Value = serde_json::from_slice(&output.stdout).unwrap();
-        let problems = output["problems"].as_array().unwrap().iter();
-        Value::from_iter(problems.map(|problem| problem["reason"].clone()))
-    };
     let missing_file = server.file("token").display().to_string();
     for (variable, value, expected) in [
         ("CONSUL_HTTP_TOKEN", "", json!(["TokenMissing"])),
@@ -140,7 +204,7 @@ fn discover_reports_a_token_that_does_not_work() {
     ] {
         // The leader creates the built-in tokens just after its election.
         server.until(&format!("{expected} for {variable}={value}"), || {
-            (problems(variable, value) == expected).then_some(())
+            (problems(server.convene(["discover"]).env(variable, value)) == expected).then_some(())
         });
     }
 }

@@ -3,10 +3,12 @@
 use super::check::Finding;
 use super::commands;
 use super::log_search::{recent_log_line_where, repeated_log_line};
+use super::wiring::diagnosed_by_servers;
 use crate::cluster::{Server, View, names};
 use convene_consul::log::{LogPattern, sender_ip};
 use convene_network::certificate::{CA_EXPIRY_WARNING, REISSUE_COMMAND, REISSUE_PRECAUTION};
 use convene_pod::volumes::mount_at;
+use convene_report::Reason;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -97,6 +99,21 @@ pub fn certificate_unsupported(view: &View) -> Option<Finding> {
         }
     );
     Some(Finding::for_stateful_set(view, details.join("\n"), fix))
+}
+
+/// Reports TLS files that `convene discover` cannot use, unless [`certificate_unsupported`] has a
+/// more specific fix.
+pub fn tls_files_unusable(view: &View) -> Option<Finding> {
+    if certificate_unsupported(view).is_some() {
+        return None;
+    }
+    let (servers, details) = diagnosed_by_servers(view, Reason::CertificateUnusable)?;
+    let fix = format!(
+        "# before any server restarts, correct {}, its key or the CA file\n{}",
+        certificate_locations(view, &servers),
+        load_certificate_fix(view, &servers)
+    );
+    Some(Finding::for_stateful_set(view, details, fix))
 }
 
 /// Returns a recent log line that matches. A healthy cluster can log certificate errors briefly
@@ -332,6 +349,11 @@ pub(super) mod tests {
             |view| set_certificate(view, "8000h", "8760h"),
         ),
         (
+            "CertificateUnusable",
+            |view| set_diagnosis(view, "CertificateUnusable"),
+            |view| view.servers[1].diagnoses = Some(Vec::new()),
+        ),
+        (
             "AuthorityEnds",
             |view| disk(view, 1).ca_expiry = "2026-03-31T00:00:00Z".parse().ok(),
             |view| disk(view, 1).ca_expiry = "2026-04-02T00:00:00Z".parse().ok(),
@@ -396,6 +418,7 @@ pub(super) mod tests {
                 add_consul_secure(&mut view);
             }
             disk(&mut view, 1).ca_expiry = JUST_NOW.parse().ok();
+            set_diagnosis(&mut view, "CertificateUnusable");
             assert_eq!(severities(&view, "AuthorityEnds"), [Severity::Error]);
             assert_eq!(crate::checks::causes(&view).len(), 1);
             assert!(!advises(&view, "delete secret"));

@@ -169,6 +169,10 @@ checks! {
     CertificateUnusable Warning Related [ContainerFiles] certificates::certificate_unsupported,
         "convene cannot use a server's certificate. Consul itself is not affected, but with \
          convene, each shutdown takes the whole grace period, and a server without data waits.";
+    CertificateUnusable Warning Related [ContainerFiles] certificates::tls_files_unusable,
+        "A running server's TLS files are missing, invalid or not trusted by the other servers, so \
+         it cannot rejoin after a restart.",
+        explained_by [AuthorityEnds, CertificateRejected];
     AuthorityEnds Warning NotUrgent [ContainerFiles] certificates::ca_expiring,
         "The CA certificate expires within 90 days. After that, the servers reject each other's \
          connections.";
