@@ -30,7 +30,7 @@ case "$*" in
   *' exec '*) [ ! -e no-shell ] || { echo 'sh: executable file not found' >&2; exit 1; };;
 esac
 case "$last" in
-  *cmdline*)
+  *'$p/cmdline'*)
     [ ! -e "$pod/enter" ] || exec "$pod/enter" sh -c "$last"
     printf '\0360\036consul\0agent\0-data-dir=%s\0360\036\0360\036' "$(cat "$pod/data-dir" || echo .)"; exit;;
   *' discover '*) exec sh -c "$last";;

@@ -32,6 +32,19 @@ use tokio::time::sleep;
 pub use kubernetes::view_of;
 pub use stateful_set::fetch_view;
 
+/// A shell expression that expands to the PIDs of the `consul agent` processes in the shell's
+/// cgroup. That excludes a client sidecar in a shared process namespace.
+///
+/// If the cgroup has no agent, it expands to all agents, because `kubectl exec` may run in a cgroup
+/// of its own, and a rescue must not leave an agent running on a moved directory. It never includes
+/// another process, such as `consul watch` or a waiting convene.
+///
+/// It is indented, and has no single quotes, because a rescue's plan prints it.
+pub const AGENT_PIDS: &str = r#"$(cd /proc/; all= own=
+         for n in $(grep -lx consul [0-9]*/comm | tr -dc "0-9\n"); do
+           tr "\0" " " <$n/cmdline | grep -q "consul agent " && all="$all $n" &&
+             [ "$(cat $n/cgroup)" = "$(cat self/cgroup)" ] && own="$own $n"
+         done; echo ${own:-$all})"#;
 /// The delays before each re-query of a lagging server. Under write load, most followers lag
 /// briefly.
 const STALL_RECHECK_DELAYS: [Duration; 2] = [Duration::ZERO, Duration::from_secs(5)];

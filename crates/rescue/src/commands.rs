@@ -9,6 +9,7 @@ use convene_consul::recovery::RECOVERY_SNAPSHOT_FLAG_FILE;
 use convene_doctor::checks::MESHES;
 use convene_doctor::cluster::slow::SLOW_POD_TIMEOUT;
 use convene_doctor::cluster::{Server, View};
+use convene_doctor::collect::AGENT_PIDS;
 use convene_doctor::kubectl::quoted;
 use convene_kubernetes::pod::POD_NAME_LABEL;
 use convene_kubernetes::stateful_set::marker_name;
@@ -19,8 +20,6 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-/// A shell expression that expands to the agent's PID.
-const AGENT_PID: &str = r#"$(grep -lx consul /proc/[0-9]*/comm | tr -dc "0-9\n")"#;
 /// Joins the commands of a script, placing each on its own line in the plan.
 const AND: &str = " &&\n       ";
 /// The container name in a helper Pod, which mounts a server's volume.
@@ -427,12 +426,12 @@ impl CommandBuilder<'_> {
         });
         let suspend = to_suspend
             .iter()
-            .map(|server| run_kubectl(self.script(server, &[&format!("kill -STOP {AGENT_PID}")])));
+            .map(|server| run_kubectl(self.script(server, &[&format!("kill -STOP {AGENT_PIDS}")])));
         let replace = servers.iter().map(|server| {
             let swap = format!("mv raft {old_raft_dir} && mv raft.new/raft . && rmdir raft.new");
             // A suspended process only reacts to SIGKILL.
             let kill = if to_suspend.contains(server) {
-                format!("kill -KILL {AGENT_PID}")
+                format!("kill -KILL {AGENT_PIDS}")
             } else {
                 quit_agent()
             };
@@ -715,7 +714,7 @@ fn single_peer_json(server: &Server) -> Option<String> {
 /// Returns a shell command that terminates Consul without a leave, even if Consul runs as PID 1.
 /// Kubernetes then restarts the container in the same Pod.
 fn quit_agent() -> String {
-    format!("kill -QUIT {AGENT_PID}")
+    format!("kill -QUIT {AGENT_PIDS}")
 }
 
 fn run_kubectl(arguments: Vec<String>) -> StepCommand {
@@ -803,5 +802,49 @@ mod tests {
         run_on_linked_raft(root.path(), &format!("{stub}\n{SNAPSHOT_LOG}"));
         let peers_in_copy = std::fs::read_to_string(root.path().join("seen")).unwrap();
         assert!(peers_in_copy.contains("PEERS") && !root.path().join("disk/peers.json").exists());
+    }
+
+    /// Returns the PIDs that `quit_agent` would signal, given each process's cgroup and command.
+    /// The PIDs start at 1, and the shell's cgroup is `own`.
+    fn signalled_pids(processes: &[(&str, &str)]) -> String {
+        let root = tempfile::tempdir().unwrap();
+        let pids = (1..).map(|pid: u32| pid.to_string());
+        let shell = ("self".to_owned(), &("own", "sh"));
+        for (pid, (cgroup, command)) in pids.zip(processes).chain([shell]) {
+            let process = root.path().join("proc").join(pid);
+            std::fs::create_dir_all(&process).unwrap();
+            let write = |name, text: &str| std::fs::write(process.join(name), text).unwrap();
+            write("cgroup", cgroup);
+            write("comm", command.split(' ').next().unwrap());
+            write("cmdline", &format!("{}\0", command.replace(' ', "\0")));
+        }
+        let script = quit_agent().replace("/proc/", "./proc/");
+        let output = std::process::Command::new("sh")
+            .args([
+                "-c",
+                &format!("kill() {{ shift; printf %s \"$*\"; }}; {script}"),
+            ])
+            .current_dir(root.path())
+            .output();
+        String::from_utf8(output.unwrap().stdout).unwrap()
+    }
+
+    #[test]
+    fn signals_only_agents_and_prefers_those_of_its_container() {
+        let (agent, watch) = ("consul agent -server", "consul watch -service agent");
+        let waiting = [
+            ("own", "dumb-init consul agent"),
+            ("own", "convene run -- consul agent"),
+        ];
+        for (processes, expected) in [
+            ([("other", agent), ("own", agent)], "2"),
+            ([("own", agent), ("other", watch)], "1"),
+            ([("own", watch), ("other", agent)], "2"),
+            ([("own", agent), ("own", agent)], "1 2"),
+            ([("other", agent), ("another", agent)], "1 2"),
+            (waiting, ""),
+        ] {
+            assert_eq!(signalled_pids(&processes), expected, "{processes:?}");
+        }
     }
 }

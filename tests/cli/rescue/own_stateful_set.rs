@@ -61,6 +61,34 @@ fn doctor_requests_the_metrics_at_the_port_of_the_flag() {
     assert!(cluster.kubernetes.failed_request_count() > 0);
 }
 
+#[test]
+fn doctor_prefers_the_agent_in_the_servers_container() {
+    for (server_cgroup, expected) in [("0::/", "/server"), ("0::/other", "/client")] {
+        let cluster = MockCluster::healthy();
+        let proc = cluster.path("proc");
+        for (pid, cgroup, command) in [
+            ("self", "0::/", "sh "),
+            ("6", "0::/", "consul snapshot agent "),
+            ("7", "0::/../sidecar", "consul agent -data-dir=/client "),
+            ("8", server_cgroup, "consul agent -data-dir=/server "),
+        ] {
+            let process = proc.join(pid);
+            fs::create_dir_all(&process).unwrap();
+            fs::write(process.join("comm"), command.split(' ').next().unwrap()).unwrap();
+            fs::write(process.join("cmdline"), command.replace(' ', "\0")).unwrap();
+            fs::write(process.join("cgroup"), cgroup).unwrap();
+        }
+        let redirect = format!("sed 's|/proc/|{}/|g'", proc.display());
+        write_script(
+            &cluster.path("consul-0/enter"),
+            &format!("#!/bin/sh\nexec sh -c \"$(printf %s \"$3\" | {redirect})\""),
+        );
+        cluster.doctor();
+        let calls = cluster.read("all-calls");
+        assert!(calls.contains(&format!("cd {expected} ")), "{calls}");
+    }
+}
+
 /// `run` proves which directory it uses by waiting for that directory's lock.
 #[test]
 #[ignore = "needs root, unshare, nsenter"]

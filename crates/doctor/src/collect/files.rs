@@ -1,5 +1,6 @@
 //! Reads files in a server's container by running short shell commands through `kubectl exec`.
 
+use super::AGENT_PIDS;
 use crate::cluster::{Diagnosis, DiskState, KeyId, Settings};
 use crate::kubectl::{self, Kubectl, quoted};
 use convene_consul::credentials::{Secret, Tls};
@@ -20,6 +21,7 @@ const MAX_ATTEMPTS: usize = 3;
 const OUTPUT_TERMINATOR: char = '\x1e';
 /// The character that [`PRINT_CONFIG_FILES`] prints after each file.
 const FILE_TERMINATOR: char = '\x0c';
+/// Takes [`AGENT_PIDS`] as its positional parameters.
 const FIND_AGENT: &str = include_str!("find-agent.sh");
 /// Must run after [`FIND_AGENT`].
 const PRINT_CONFIG_FILES: &str = include_str!("print-config.sh");
@@ -63,9 +65,10 @@ impl Shell<'_> {
 
     /// Returns the agent's config if a process has its command, and its PID if it is running.
     pub async fn settings(&self) -> io::Result<(Option<Settings>, Option<String>)> {
+        let find_agent = format!("set -- {AGENT_PIDS}\n{FIND_AGENT}");
         let print_command = r#"[ -z "$p" ] || cat "$p/cmdline""#;
         let [agent_pid, Some(command), Some(files)] = self
-            .run([FIND_AGENT, print_command, PRINT_CONFIG_FILES])
+            .run([&find_agent, print_command, PRINT_CONFIG_FILES])
             .await?
         else {
             return Err(io::Error::other("cannot read the agent's command"));
