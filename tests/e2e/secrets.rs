@@ -65,16 +65,15 @@ fn replaced_secrets_stay_replaced() {
     servers.wait_for_cluster(3);
 }
 
-/// The last commit in which the `secure` component ran a shell script.
-const SHELL_SCRIPT_COMMIT: &str = "108c6a7";
-
 #[test]
 fn upgrade_from_the_shell_script_keeps_secrets_and_restarts_no_server() {
     let servers = TestNamespace::new(&["secure"]);
     servers.customize("server", servers.components, json!([]));
     let root = env!("CARGO_MANIFEST_DIR");
     servers.sh(&format!(
-        "mkdir earlier && git -C '{root}' archive {SHELL_SCRIPT_COMMIT} deploy | tar x -C earlier"
+        "mkdir earlier
+        cp -R '{root}/deploy' earlier
+        cp '{root}'/tests/fixtures/secure-script/* earlier/deploy/components/secure"
     ));
     if !kustomize::has_dns_token() {
         // The script always wrote `acl.tokens.dns`, with which an older agent does not start.
