@@ -5,8 +5,8 @@
 
 use crate::lifecycle::context::Context;
 use convene_consul::config::command::is_data_dir_in_use;
-use convene_pod::agent_container;
-use convene_pod::volumes::{claim_template_names, is_templated, mounts, pvc_for_directory};
+use convene_pod::volumes::{claim_template_names, is_templated, mounts};
+use convene_pod::{agent_container, pvc_for_directory};
 use convene_report::{Failure, Reason};
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
 

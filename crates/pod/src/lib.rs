@@ -13,6 +13,7 @@ pub mod discovery;
 mod environment;
 mod files;
 mod image;
+mod pvc;
 pub mod shell;
 pub mod signals;
 pub mod values;
@@ -24,6 +25,7 @@ pub use agent::{
 };
 pub use command::{CommandLine, arguments, is_wrapped_in_convene, joined_command};
 pub use image::Image;
+pub use pvc::pvc_for_directory;
 
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,5 @@
 //! Finds the volume behind a path in a container.
 
-use crate::{agent_container, runs_consul};
 use convene_kubernetes::pod::EPHEMERAL_VOLUME_TYPES;
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
 use k8s_openapi::api::core::v1::{Container, PodSpec, Volume, VolumeMount};
@@ -46,33 +45,6 @@ pub fn claim_template_names(stateful_set: &StatefulSetSpec) -> Vec<String> {
 pub fn is_templated(stateful_set: &StatefulSetSpec, mount: &VolumeMount) -> bool {
     let mut templates = stateful_set.volume_claim_templates.iter().flatten();
     templates.any(|template| template.metadata.name.as_ref() == Some(&mount.name))
-}
-
-/// Returns the name of the PVC that holds `directory` in a StatefulSet's Pod. `None` if the
-/// directory is not on a PVC.
-///
-/// A sidecar may mount another volume at the same path. So the other containers count only if the
-/// agent's container is unknown, or mounts nothing there.
-pub fn pvc_for_directory(
-    stateful_set: &StatefulSetSpec,
-    pod: &str,
-    directory: &Path,
-) -> Option<String> {
-    let spec = stateful_set.template.spec.as_ref()?;
-    let mount = agent_container(spec, &claim_template_names(stateful_set))
-        .filter(|container| runs_consul(container))
-        .and_then(|container| mount_at(container, directory))
-        .or_else(|| {
-            spec.containers
-                .iter()
-                .filter_map(|container| mount_at(container, directory))
-                .max_by_key(|mount| mount.mount_path.len())
-        })?;
-    if is_templated(stateful_set, mount) {
-        return Some(format!("{}-{pod}", mount.name));
-    }
-    let source = volume_of(spec, mount)?.persistent_volume_claim.as_ref()?;
-    Some(source.claim_name.clone())
 }
 
 /// Whether a volume is deleted with its Pod. A volume without a source is an `emptyDir`.

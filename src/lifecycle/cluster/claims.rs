@@ -4,7 +4,7 @@ use crate::lifecycle::context::Context;
 use crate::lifecycle::kubernetes::if_allowed;
 use convene_kubernetes::Error;
 use convene_kubernetes::pod::mounts_pvc;
-use convene_pod::volumes::pvc_for_directory;
+use convene_pod::pvc_for_directory;
 use convene_rules::cluster::marker::Marker;
 use convene_rules::volume::PersistedState;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};

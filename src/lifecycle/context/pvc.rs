@@ -3,8 +3,7 @@
 use super::Context;
 use convene_kubernetes::{Error, pod};
 use convene_pod::checks::{self, Mistake};
-use convene_pod::volumes::pvc_for_directory;
-use convene_pod::{Agent, agent_container};
+use convene_pod::{Agent, agent_container, pvc_for_directory};
 use convene_report::Reason;
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
