@@ -1,7 +1,7 @@
 //! Tests that the API server accepts every YAML example in the docs, and that the examples use only
 //! known images.
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
@@ -18,36 +18,25 @@ const IMAGES: [&str; 4] = [
     "hashicorp/consul:1.22.6",
     "rclone/rclone:1.75.2",
 ];
-/// Top-level keys that identify an example as Helm values, for HashiCorp's chart or convene's.
-const HELM_VALUE_KEYS: [&str; 3] = ["server", "replicaCount", "ingress"];
-/// The prefix of chart values such as `extraConfig`. No field of a Pod or a container has it.
-const HELM_VALUE_PREFIX: &str = "extra";
 /// The bases that example patches are applied to.
 const PATCH_BASES: [&str; 2] = ["server", "sync"];
 /// The components that are enabled on those bases.
 const PATCH_COMPONENTS: [&str; 2] = ["external", "monitoring"];
 
-/// Returns the YAML examples of a page.
+/// Returns the YAML examples of a page, except for chart values, which the fence marks.
 fn examples(page: &str) -> Vec<Value> {
     Markdown::parse(page)
-        .blocks_with_language("yaml")
+        .blocks
+        .iter()
+        .filter(|block| block.info == "yaml")
         .map(|block| serde_saphyr::from_str(&block.code).unwrap())
         .collect()
 }
 
-fn is_helm_values(example: &Value) -> bool {
-    let mut keys = example.as_object().into_iter().flat_map(Map::keys);
-    keys.any(|key| HELM_VALUE_KEYS.contains(&key.as_str()) || key.starts_with(HELM_VALUE_PREFIX))
-}
-
-/// Wraps an example in a kustomization or object that can be applied. Returns `None` for Helm
-/// values.
-fn manifest(example: &Value, directory: &Path) -> Option<(&'static str, Value)> {
-    if is_helm_values(example) {
-        return None;
-    }
+/// Wraps an example in a kustomization or object that can be applied.
+fn manifest(example: &Value, directory: &Path) -> (&'static str, Value) {
     if !example["apiVersion"].is_null() {
-        return Some(("object.yaml", example.clone()));
+        return ("object.yaml", example.clone());
     }
     if !example["resources"].is_null() || !example["patches"].is_null() {
         let deploy = relative(directory, "deploy");
@@ -63,7 +52,7 @@ fn manifest(example: &Value, directory: &Path) -> Option<(&'static str, Value)> 
                 *path = json!(path.as_str().unwrap().replacen("deploy", &deploy, 1));
             }
         }
-        return Some(("kustomization.yaml", example));
+        return ("kustomization.yaml", example);
     }
     // The example is a fragment of a Pod or a container.
     let is_pod = !example["spec"].is_null();
@@ -74,7 +63,7 @@ fn manifest(example: &Value, directory: &Path) -> Option<(&'static str, Value)> 
     (pod["apiVersion"], pod["kind"]) = (json!("v1"), json!("Pod"));
     pod["metadata"]["name"] = json!("app");
     pod["spec"]["containers"] = json!([container]);
-    Some(("object.yaml", pod))
+    ("object.yaml", pod)
 }
 
 #[test]
@@ -96,9 +85,7 @@ fn kubernetes_accepts_every_example() {
         }
         for example in examples(&fs::read_to_string(&page).unwrap()) {
             let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-            let Some((file, mut manifest)) = manifest(&example, directory.path()) else {
-                continue;
-            };
+            let (file, mut manifest) = manifest(&example, directory.path());
             if file == "kustomization.yaml" {
                 manifest["namespace"] = json!(servers.namespace);
             }

@@ -364,14 +364,13 @@ fn documented_files_reasons_and_make_targets_exist() {
                 )
             });
         }
-        for block in markdown
-            .blocks_with_language("yaml")
-            .map(|block| &block.code)
-        {
-            let examples = serde_saphyr::from_multiple::<Value>(block);
-            let examples = examples.unwrap_or_else(|_| panic!("{}: {block}", file.display()));
-            // Only examples for the Helm chart have this key.
-            for values in examples.iter().filter(|it| !it["replicaCount"].is_null()) {
+        for CodeBlock { info, code, .. } in markdown.blocks_with_language("yaml") {
+            let examples = serde_saphyr::from_multiple::<Value>(code);
+            let examples = examples.unwrap_or_else(|_| panic!("{}: {code}", file.display()));
+            if info != "yaml values" {
+                continue;
+            }
+            for values in examples {
                 for name in values.as_object().unwrap().keys() {
                     assert!(defaults.get(name).is_some(), "{}: {name}", file.display());
                 }
