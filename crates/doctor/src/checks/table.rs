@@ -214,8 +214,8 @@ checks! {
         "Discovery fails, so a server that loses its disk cannot find its cluster again.";
     KubernetesUnavailable Warning Related [ContainerFiles, Agents]
         wiring::api_unavailable_while_healthy,
-        "The servers cannot reach the Kubernetes API, so they restart slowly, and without the \
-         restart lock.";
+        "The servers cannot use the Kubernetes API, so they restart without the restart lock, and \
+         cannot detect a scale-down.";
     HeadlessService Warning Related [Services, Marker] services::headless_service,
         "The servers cannot discover each other through their Service until they are ready.";
     ReadinessProbe Warning NotUrgent [Marker] manifests::readiness_probe,

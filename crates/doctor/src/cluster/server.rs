@@ -165,7 +165,7 @@ pub struct DiskState {
     pub free: Option<u64>,
     /// The expiry of the server's RPC certificate.
     pub certificate_expiry: Option<Timestamp>,
-    /// The latest expiry among the certificates in the server's CA file.
+    /// When the CA that issued the RPC certificate expires.
     pub ca_expiry: Option<Timestamp>,
     /// Why convene cannot use the RPC certificate.
     pub unsupported_certificate: Option<Unsupported>,

@@ -9,14 +9,13 @@
 //!
 //! The feature is enabled by the RBAC permission to patch `pods/status`.
 //!
-//! It must not mark a Pod that refuses connections, as a restarting server's does, or while this
-//! server is itself cut off, if no ready majority would remain, or if Kubernetes would then delete
-//! the Pod.
+//! A Pod is never marked if it refuses connections, as during a restart, if this server is itself
+//! cut off, if no ready majority would remain, or if Kubernetes would then delete the Pod.
 //!
 //! Two other mechanisms do more harm when they misjudge a server:
 //!
 //! - Clearing the label `convene.dev/reachable` needs no further permission, but also cuts the
-//!   server off from Raft. A healthy voter then stays out for as long as it cannot restore the label.
+//!   server off from Raft. A healthy voter then stays out until it can restore the label.
 //! - Evicting the Pod restarts a healthy server in a partition, which costs its sessions.
 
 use crate::rollout::{is_below_partition, is_up_to_date};
