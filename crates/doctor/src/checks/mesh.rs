@@ -221,7 +221,9 @@ mod tests {
     #[test]
     fn documented_exclusions_leave_no_finding() {
         let page = include_str!("../../../../docs/install.md");
-        let mut blocks = page.split("```").filter_map(|it| it.strip_prefix("yaml values"));
+        let mut blocks = page
+            .split("```")
+            .filter_map(|it| it.strip_prefix("yaml values"));
         let block = blocks.find(|block| block.contains("excludeInboundPorts"));
         let values: Value = manifests(block.unwrap()).remove(0);
         let spec = json!({"containers": [{"name": "istio-proxy"}]});

@@ -193,17 +193,19 @@ impl Objects {
 
     /// Like [`Self::pod_spec_of`], but keeps the fields that [`PodSpec`] lacks.
     pub fn pod_spec_json_of(&self, server: &str) -> Value {
-        let mut spec = self.spec_json["template"]["spec"].clone();
-        let mut volumes = spec["volumes"].as_array().cloned().unwrap_or_default();
+        let spec = self.spec_json.pointer("/template/spec");
+        let mut spec = spec.and_then(Value::as_object).cloned().unwrap_or_default();
+        let volumes = spec.get("volumes").and_then(Value::as_array);
+        let mut volumes = volumes.cloned().unwrap_or_default();
         for name in self.claim_templates() {
             volumes.retain(|volume| volume["name"] != name);
             let claim = json!({"claimName": format!("{name}-{server}")});
             volumes.push(json!({"name": name, "persistentVolumeClaim": claim}));
         }
-        spec["volumes"] = Value::Array(volumes);
-        spec["hostname"] = json!(server);
-        spec["subdomain"] = json!(self.stateful_set.service_name);
-        spec
+        spec.insert("volumes".into(), Value::Array(volumes));
+        spec.insert("hostname".into(), json!(server));
+        spec.insert("subdomain".into(), json!(self.stateful_set.service_name));
+        Value::Object(spec)
     }
 
     /// Returns the mount and volume that hold the data directory. If the directory is unknown,
