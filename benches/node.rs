@@ -215,7 +215,7 @@ fn print_table(runs: &[NodeRun]) -> Vec<String> {
             continue;
         }
         let name = format!("{name}, {setup}");
-        // Only the leader marks a Pod, and with the default timing an election takes 12 to 20 s.
+        // Only the leader marks a Pod, and with the default timing an election takes about 15 s.
         let has_target =
             row == NodeFailure::FollowerDies || row == NodeFailure::LeaderDies && setup != INJECTED;
         if has_target && last.median > LAST_FAILURE_S {
