@@ -125,8 +125,8 @@ pub struct InjectArgs {
     /// Take a dead node's server out of your Services in seconds
     ///
     /// This adds a Role that may patch the status of the servers' Pods, which someone with only the
-    /// `admin` role cannot grant. The value is true if you omit it, and false removes the Role. By
-    /// default, the choice of an earlier run is kept.
+    /// `admin` role cannot grant. The flag alone means true, and false removes the Role. Without
+    /// it, an earlier run's choice is kept.
     #[arg(
         long,
         env = "CONVENE_FAST_FAILOVER",
