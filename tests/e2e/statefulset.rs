@@ -95,7 +95,7 @@ fn fast_failover_may_patch_only_the_status_of_the_servers_own_pods() {
     );
     servers.write_file("consul.yaml", &manifest);
     servers.run_commands(PAGE, "1. Inject").unwrap();
-    servers.kubectl("apply -f consul.yaml");
+    servers.sh("kubectl apply -f consul.yaml");
     servers.kubectl("run other-0 --image=none --overrides={\"spec\":{\"schedulerName\":\"none\"}}");
     servers.wait_for("the Pods", || servers.get("pods").len() == 4);
     let account = &servers.get("pod consul-0")[0]["spec"]["serviceAccountName"];
@@ -104,20 +104,20 @@ fn fast_failover_may_patch_only_the_status_of_the_servers_own_pods() {
         servers.namespace,
         account.as_str().unwrap()
     );
-    let patch = |pod: &str| {
-        let change = r#"--patch={"status": {"message": "patched"}}"#;
-        servers.try_kubectl(&["patch", "pod", pod, "--subresource=status", change, &user])
+    // `kubectl patch` would first read the status, which the Role does not allow.
+    let may_patch = |pod: &str| {
+        let query = format!("kubectl auth can-i patch pods/{pod} --subresource=status {user}");
+        servers.sh(&format!("{query} || true")).trim().to_owned()
     };
-    let is_forbidden = |pod: &str| patch(pod).is_err_and(|error| error.contains("Forbidden"));
     for pod in ["consul-0", "consul-1", "consul-2"] {
-        servers.retry("the permission", || patch(pod));
+        servers.wait_for("the permission", || may_patch(pod) == "yes");
     }
-    assert!(is_forbidden("other-0"));
+    assert_eq!(may_patch("other-0"), "no");
 
     let report = servers.sh("convene inject --fast-failover=false consul.yaml 2>&1 >/dev/null");
     let (_, deletion) = report.split_once("kubectl delete role").unwrap();
     servers.sh(&format!("kubectl delete role{deletion}"));
-    servers.wait_for("the revocation", || is_forbidden("consul-0"));
+    servers.wait_for("the revocation", || may_patch("consul-0") == "no");
 }
 
 #[test]
