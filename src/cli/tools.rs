@@ -126,7 +126,7 @@ pub struct InjectArgs {
     ///
     /// This adds a Role that may patch the status of the servers' Pods, which someone with only the
     /// `admin` role cannot grant. The flag alone means true, and false removes the Role. Without
-    /// it, an earlier run's choice is kept.
+    /// the flag, an earlier run's choice is kept.
     #[arg(
         long,
         env = "CONVENE_FAST_FAILOVER",
