@@ -130,7 +130,7 @@ fn init_mismatch(agent: &StartedAgent) -> Option<Failure> {
 /// that is unknown, the default of Consul's image.
 fn data_dir_not_found(running_command: Option<&AgentCommand>, error: volume::Error) -> Failure {
     let prefix = match running_command {
-        Some(agent) if agent.config.text("data_dir").is_some() => return error.into(),
+        Some(agent) if agent.config.path("data_dir").is_some() => return error.into(),
         Some(agent) => format!(
             "an agent is running here, but its data directory is unknown: {}. Run this command as \
              the agent's user, or",

@@ -111,7 +111,7 @@ fn namespace() -> Option<String> {
 }
 
 pub fn data_dir_of(agent: &AgentConfig) -> &Path {
-    agent.text("data_dir").unwrap_or(DEFAULT_DATA_DIR).as_ref()
+    agent.path("data_dir").unwrap_or(DEFAULT_DATA_DIR).as_ref()
 }
 
 /// Whether a path is on a mounted volume rather than the container's root filesystem. The path need

@@ -22,6 +22,7 @@
 //! | `agent/self`, other fields | `NodeName`, `NodeID`, `Server`, `LeaveOnTerm`, `SkipLeaveOnInt`, `RPCBindAddr`, `Member` | `gossip::members_report_joins_failures_and_leaves` |
 //! | | `ACLsEnabled` | `acls::acls_deny_some_requests_and_filter_others` |
 //! | config files and flags | every spelling of a setting, and their precedence | `config::every_spelling_is_read_as_consul_reads_it` |
+//! | | an empty list or `-config-format` has no effect, and paths are not trimmed | `config::empty_values_and_white_space_are_read_as_consul_reads_them` |
 //! | `Status.RaftStats` | index 0 with an empty log, even with data; `LastContact` is `never` | `raft::server_reports_its_raft_state` |
 //! | | `LastContact` is under a second on a follower | `leaderless_server_serves_until_a_peer_reports_leader_contact` |
 //! | Raft configuration | `Leader`, `Voter`, the name `(unknown)`; removal by ID | `raft::server_reports_its_raft_state` |

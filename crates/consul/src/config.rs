@@ -141,7 +141,7 @@ impl From<Map<String, Value>> for AgentConfig {
 }
 
 impl AgentConfig {
-    /// The value at a path such as `ports.http`.
+    /// The value at a path such as `ports.http`. An empty list is the same as no value.
     pub fn get(&self, path: &str) -> Option<&Value> {
         let mut keys = path.split('.');
         let top_level_key = keys.next()?;
@@ -150,6 +150,7 @@ impl AgentConfig {
             "{top_level_key} is missing from USED_SETTINGS"
         );
         keys.try_fold(self.0.get(top_level_key)?, |value, key| value.get(key))
+            .filter(|value| !value.as_array().is_some_and(Vec::is_empty))
     }
 
     /// The trimmed string at `path`, unless it is empty.
@@ -158,6 +159,11 @@ impl AgentConfig {
             .as_str()
             .map(str::trim)
             .filter(|text| !text.is_empty())
+    }
+
+    /// The path of a file or directory, unless it is empty. Consul does not trim paths.
+    pub fn path(&self, setting: &str) -> Option<&str> {
+        self.get(setting)?.as_str().filter(|path| !path.is_empty())
     }
 
     pub fn boolean(&self, path: &str) -> Option<bool> {
@@ -185,7 +191,7 @@ impl AgentConfig {
         let file = |key: &str| {
             tls_keys(protocol, key)
                 .iter()
-                .find_map(|key| self.text(key))
+                .find_map(|key| self.path(key))
                 .map(PathBuf::from)
         };
         Tls {
@@ -362,10 +368,8 @@ fn resolve_paths(values: &mut Map<String, Value>, directory: Option<&Path>) {
     for (key, value) in values {
         match value {
             Value::Object(inner) => resolve_paths(inner, directory),
-            Value::String(path)
-                if PATH_SETTINGS.contains(&key.as_str()) && !path.trim().is_empty() =>
-            {
-                let path = absolute_path(Path::new(path.trim()), directory);
+            Value::String(path) if PATH_SETTINGS.contains(&key.as_str()) && !path.is_empty() => {
+                let path = absolute_path(Path::new(path), directory);
                 *value = path.map_or(Value::Null, |path| path.display().to_string().into());
             }
             _ => {}
@@ -452,7 +456,7 @@ mod tests {
             (b"DATA_DIR = [\"/x\"]\nports { HTTP = 1 }\nserver = true\nretry_join = [\"a\"]", Format::Hcl),
         ] {
             let config = read(text, format).unwrap();
-            assert_eq!((config.text("data_dir"), config.number("ports.http")), (Some("/x"), Some(1)));
+            assert_eq!((config.path("data_dir"), config.number("ports.http")), (Some("/x"), Some(1)));
             assert_eq!((config.boolean("server"), config.get("node_name")), (Some(true), None));
             assert_eq!(config.joins(), ["a"]);
         }
@@ -499,7 +503,7 @@ mod tests {
             Format::Json,
         )
         .unwrap();
-        assert_eq!(config.text("data_dir"), Some("/K\u{fffd}ln"));
+        assert_eq!(config.path("data_dir"), Some("/K\u{fffd}ln"));
         for text in [
             &b"\xef\xbb\xbf{}"[..],
             b"\xff\xfe{\0}\0",

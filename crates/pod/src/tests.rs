@@ -77,6 +77,12 @@ fn only_the_files_that_the_agent_loads_are_read() {
             Server,
         ),
         (
+            item("server", "a.hcl"),
+            ("/etc/consul", ""),
+            "-config-format= -config-dir=/etc/consul",
+            Server,
+        ),
+        (
             item("server", "sub/a.hcl"),
             ("/etc/consul", ""),
             DIRECTORY,

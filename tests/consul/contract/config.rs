@@ -121,6 +121,46 @@ fn every_spelling_is_read_as_consul_reads_it() {
 
 #[test]
 #[ignore = "needs consul"]
+fn empty_values_and_white_space_are_read_as_consul_reads_them() {
+    const WATCH: &str = r#"{"watches": [{"type": "nodes", "args": ["true"]}]}"#;
+    const NO_WATCH: &str = r#"{"watches": []}"#;
+    let consul = consul_binary();
+    for (files, flags) in [
+        (&[NO_WATCH][..], &[][..]),
+        (&[WATCH, NO_WATCH], &[]),
+        (&[NO_WATCH, WATCH], &["-hcl=watches = []"]),
+        (&[WATCH], &["-config-format=yaml", "-config-format="]),
+        (&[r#"{"http_config": {"block_endpoints": []}}"#], &[]),
+    ] {
+        let mut server = LocalServer::new("server");
+        server.data = server.file("data ");
+        let mut flags: Vec<_> = flags.iter().map(ToString::to_string).collect();
+        for (number, text) in files.iter().enumerate() {
+            let file = server.file(&format!("{number}.json"));
+            fs::write(&file, text).unwrap();
+            flags.push(format!("-config-file={}", file.display()));
+        }
+        let mut flags: Vec<_> = flags.iter().map(String::as_str).collect();
+        flags.extend(["-server", "-bootstrap"]);
+        let words = server.consul(&consul, &flags);
+        let command = AgentCommand::read(words.iter().map(OsString::from).collect()).unwrap();
+        assert_eq!(command.read_errors, [""; 0], "{flags:?}");
+
+        server.run_plain(&consul, &flags);
+        let agent_self = server.until("the agent's config", || {
+            assert!(server.is_running());
+            server.agent().get("/v1/agent/self")
+        });
+        let actual = &agent_self["DebugConfig"];
+        assert_eq!(command.config.path("data_dir"), actual["DataDir"].as_str());
+        assert_eq!(our_answers(&command.config), consuls_answers(actual));
+        let has_watches = actual["Watches"] != json!([]);
+        assert_eq!(command.runs_other_programs(), has_watches, "{files:?}");
+    }
+}
+
+#[test]
+#[ignore = "needs consul"]
 fn flags_take_a_value_as_in_consuls_help() {
     let output = Command::new(consul_binary())
         .args(["agent", "-help"])

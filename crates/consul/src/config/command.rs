@@ -165,7 +165,7 @@ impl AgentCommand {
         // files, in which case they do have an effect.
         ignored.retain(|name| match *name {
             LOCAL_CONFIG => !self.has_local_config,
-            "CONSUL_DATA_DIR" => env_var(name).as_deref() != self.config.text("data_dir"),
+            "CONSUL_DATA_DIR" => env_var(name).as_deref() != self.config.path("data_dir"),
             _ => true,
         });
         ignored
@@ -212,6 +212,7 @@ impl AgentCommand {
         let format = flags
             .iter()
             .rfind(|flag| flag.name == "config-format")
+            .filter(|flag| !flag.value.is_empty())
             .map(|flag| Format::from_str(&flag.value, false))
             .transpose();
         let Ok(format) = format else {
@@ -259,7 +260,7 @@ impl AgentCommand {
         } = self;
         let is_string_or_unset = |key: &str| config.get(key).is_none_or(Value::is_string);
         let has_data_dir =
-            config.text("data_dir").is_some() || Path::new(DEFAULT_DATA_DIR).is_dir();
+            config.path("data_dir").is_some() || Path::new(DEFAULT_DATA_DIR).is_dir();
         let validity = [
             (
                 "server",
@@ -490,7 +491,7 @@ mod tests {
         }
         // Simulate another user's process, whose working directory is unreadable.
         let agent = read(None);
-        assert!(agent.config.text("data_dir").is_none() && !agent.read_errors.is_empty());
+        assert!(agent.config.path("data_dir").is_none() && !agent.read_errors.is_empty());
     }
 
     #[test]

@@ -38,6 +38,8 @@ pub fn merge_value(map: &mut Map<String, Value>, key: &str, value: Value) {
     }
     match (map.entry(key.to_lowercase()).or_insert(Value::Null), value) {
         (Value::Array(old), Value::Array(mut new)) => old.append(&mut new),
+        // A block is a list of one object, to which an empty list adds nothing.
+        (Value::Object(_), Value::Array(new)) if new.is_empty() => {}
         (old, Value::Object(new)) => {
             if !old.is_object() {
                 *old = Map::new().into();

@@ -123,7 +123,7 @@ impl Settings {
             config.port("ports.https").unwrap_or(HTTPS_PORT)
         };
         Self {
-            data_dir: config.text("data_dir").map(str::to_owned),
+            data_dir: config.path("data_dir").map(str::to_owned),
             node_name: config.text("node_name").map(str::to_owned),
             node_id: config.node_id(),
             advertise: config.text("advertise_addr").and_then(|ip| ip.parse().ok()),

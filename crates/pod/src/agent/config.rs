@@ -38,7 +38,7 @@ impl Agent<'_> {
             let mut config = AgentConfig::default();
             flag.name != "hcl" || config.merge(flag.value.as_bytes(), Format::Hcl).is_ok()
         });
-        self.data_dir = (self.config.text("data_dir"))
+        self.data_dir = (self.config.path("data_dir"))
             .filter(|path| path.starts_with('/') && !path.contains('$'))
             .map(str::to_owned);
         if !self.has_all_config {
@@ -123,7 +123,10 @@ impl Agent<'_> {
             || mount_at(self.container, path).is_none()
                 && (self.command.has_inline_script() || is_unexplained);
         self.has_all_config &= !listing.is_partial && !may_be_generated;
-        let forced_format = self.flag("config-format").map(str::to_owned);
+        let forced_format = self
+            .flag("config-format")
+            .filter(|format| !format.is_empty())
+            .map(str::to_owned);
         for (file, content) in listing.files {
             let extension = file.extension().and_then(|extension| extension.to_str());
             let format = match forced_format.as_deref().or(extension) {

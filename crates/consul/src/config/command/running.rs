@@ -81,7 +81,7 @@ impl RunningAgent {
 impl AgentCommand {
     /// Returns the data directory, or else the default. Symlinks are resolved if it exists.
     pub(super) fn canonical_data_dir(&self) -> PathBuf {
-        let path = self.config.text("data_dir").unwrap_or(DEFAULT_DATA_DIR);
+        let path = self.config.path("data_dir").unwrap_or(DEFAULT_DATA_DIR);
         fs::canonicalize(path).unwrap_or_else(|_| path.into())
     }
 
@@ -212,7 +212,7 @@ mod tests {
                 .1
                 .config;
             assert_eq!(config.text("advertise_addr"), expected);
-            assert_eq!(config.text("data_dir"), path.to_str());
+            assert_eq!(config.path("data_dir"), path.to_str());
         }
     }
 
