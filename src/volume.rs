@@ -206,11 +206,17 @@ impl DataDir {
     }
 
     /// `None` if the file is missing or blank. A power loss can leave it filled with zero bytes.
+    /// Bytes that are not UTF-8 yield an invalid ID, and no error.
     pub fn node_id(&self) -> Result<Option<String>, Error> {
-        Ok(self
-            .read(NODE_ID)?
-            .map(|id| id.trim_matches('\0').trim().to_lowercase())
-            .filter(|id| !id.is_empty()))
+        let content = if_exists(fs::read(self.path.join(NODE_ID)));
+        let content = content
+            .map_err(self.error("read", NODE_ID))?
+            .unwrap_or_default();
+        let id = String::from_utf8_lossy(&content)
+            .trim_matches('\0')
+            .trim()
+            .to_lowercase();
+        Ok((!id.is_empty()).then_some(id))
     }
 
     /// Whether the volume has a Raft log. Snapshots alone do not count, because the record of the

@@ -376,3 +376,27 @@ fn empty_node_id_is_deleted_only_without_data() {
         assert_eq!(server.logged("NodeIdEmpty").is_some(), remains == Some(""));
     }
 }
+
+#[test]
+fn node_id_that_is_not_utf_8_is_an_invalid_id() {
+    const ID: &str = "68af913c-e0bd-dbaf-b45e-1706f3382a69";
+    let configured = format!("-node-id={ID}");
+    for (flag, warnings) in [("-ui", 1), (&configured, 0)] {
+        let mut server = fake("");
+        write_file(&server, "node-id", [b"\xb6", &ID.as_bytes()[1..]].concat());
+        write_file(&server, "raft/raft.db", "data");
+        let command = agent_with(&server, &[flag]);
+        assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0, "{flag}");
+        assert_eq!(server.count("NodeIdLost"), warnings, "{flag}");
+    }
+}
+
+#[test]
+fn data_dir_may_end_in_white_space() {
+    let mut server = fake("");
+    server.data = server.file("data ");
+    write_file(&server, "raft/raft.db", "data");
+    let command = agent(&server);
+    assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
+    assert!(server.log().iter().any(|line| line["rule"] == "Data"));
+}
