@@ -6,6 +6,7 @@
 //!
 //! `docs/reference/files.md` is generated from the doc comments of the path constants.
 
+mod empty_log;
 mod no_follow;
 mod serf;
 mod snapshot;
@@ -51,6 +52,9 @@ pub const PEERS_JSON: &str = "raft/peers.json";
 pub const PEERS_INFO: &str = "raft/peers.info";
 /// The `peers.json` of a cancelled recovery, renamed so that Consul ignores it.
 pub const CANCELLED_PEERS_JSON: &str = "raft/peers.json.void";
+/// Consul's BoltDB log. convene creates it, without entries, for a server that [starts on its
+/// snapshot](../runbook.md#the-raft-log-is-missing).
+const RAFT_DB: &str = "raft/raft.db";
 /// A temporary copy of the Raft data, from which `convene recover` creates a snapshot.
 pub const LOG_COPY: &str = "convene/log-copy";
 /// The snapshot that convene last moved aside: see [an interrupted
@@ -275,7 +279,7 @@ impl DataDir {
     /// When Consul last wrote to its log.
     pub fn last_log_write(&self) -> Option<SystemTime> {
         self.paths("raft/wal")
-            .chain([self.path.join(StoreKind::BoltDb.database())])
+            .chain([self.path.join(RAFT_DB)])
             .filter_map(|file| fs::metadata(file).ok()?.modified().ok())
             .max()
     }
@@ -292,10 +296,14 @@ impl DataDir {
     /// Moves Consul's state into a new directory below `convene/archive`, and returns its path. A
     /// symlink is moved as a link, so its target stays untouched.
     pub fn archive(&self) -> Result<PathBuf, Error> {
+        self.archive_entries(&CONSUL_STATE)
+    }
+
+    fn archive_entries(&self, names: &[&str]) -> Result<PathBuf, Error> {
         let timestamp = unix_time();
         let target = format!("{ARCHIVE}/{timestamp}");
         self.create_directory(&target)?;
-        for name in CONSUL_STATE {
+        for name in names {
             self.move_to_archive(name, &target, timestamp)?;
         }
         Ok(self.path.join(target))

@@ -6,7 +6,8 @@
 //! 1. `advertise` chooses the server's address.
 //! 2. `facts` reads the volume and the cluster marker, and queries the peers.
 //! 3. `decide` applies the rules. If the server must wait, it goes back to step 2.
-//! 4. `commit` records the start before the agent can act on it.
+//! 4. `commit` records the start before the agent can act on it. If the server starts on its
+//!    snapshot, `missing_log` first gives it an empty log.
 //! 5. `snapshot` moves aside the snapshot of an interrupted restore.
 //! 6. `old_address` makes the peers' gossip accept a new address.
 //! 7. `promotion` records whether the server joins as a non-voter.
@@ -20,6 +21,7 @@ mod advertise;
 mod commit;
 mod facts;
 mod log_store;
+mod missing_log;
 mod node_id;
 mod old_address;
 mod overrides;
@@ -205,6 +207,7 @@ async fn wait_for_start<'a>(
         }
         let mut decision = decide_start(context, &facts).await?;
         if let Decision::Start(start) = decision {
+            missing_log::replace_if_kept(context, start, &mut facts).await?;
             decision = record_start(context, start, &facts, address).await?;
         }
         decisions.record(|| explain::start(&facts, &decision));
@@ -234,9 +237,10 @@ async fn find_cause(context: &Context, facts: &StartFacts<'_>, reason: Reason) -
         Reason::ClusterMarkerUnreadable => wiring::api_unavailable(context).await,
         Reason::PeerUnknown => wiring::diagnose_discovery(config, &facts.discovery, false),
         // These waits end only when discovery finds a server of the existing cluster.
-        Reason::ClusterMarkerExists | Reason::NoLeader | Reason::VolumeOutdated => {
-            wiring::diagnose_discovery(config, &facts.discovery, true)
-        }
+        Reason::ClusterMarkerExists
+        | Reason::NoLeader
+        | Reason::RaftLogMissing
+        | Reason::VolumeOutdated => wiring::diagnose_discovery(config, &facts.discovery, true),
         _ => None,
     }
 }
@@ -356,15 +360,14 @@ async fn is_start_forced(context: &Context, blocker: &Failure) -> Result<bool, F
 
 /// Warns that the cluster continues with the data of a minority of its servers.
 async fn warn_about_data_loss(context: &Context, facts: &StartFacts<'_>) {
-    let (peers_with_data, why) = match facts.marker.marker() {
-        Some(marker) => (
-            servers_with_data(marker, &facts.discovery),
-            "its PersistentVolumeClaim was deleted",
-        ),
-        None => (
-            facts.discovery.peers_with_cluster().collect(),
-            "its volume is empty, and all other voters have responded",
-        ),
+    let peers_with_data = match facts.marker.marker() {
+        Some(marker) => servers_with_data(marker, &facts.discovery),
+        None => facts.discovery.peers_with_cluster().collect(),
+    };
+    let why = match (&facts.leftovers, facts.marker.marker()) {
+        (Some(_), _) => "its Raft log is missing",
+        (None, Some(_)) => "its PersistentVolumeClaim was deleted",
+        (None, None) => "its volume is empty, and all other voters have responded",
     };
     let names: Vec<&str> = peers_with_data
         .iter()

@@ -276,3 +276,17 @@ fn unreadable_raft_file_is_named_with_the_user() {
         }
     }
 }
+
+#[test]
+fn empty_log_is_readable_only_by_those_who_may_write_the_raft_directory() {
+    for (directory_mode, expected) in [(0o755, 0o600), (0o2775, 0o660)] {
+        let directory = tempfile::tempdir().unwrap();
+        let data = DataDir::open(directory.path()).unwrap();
+        let raft = data.path.join("raft");
+        fs::create_dir(&raft).unwrap();
+        fs::set_permissions(&raft, Permissions::from_mode(directory_mode)).unwrap();
+        data.create_empty_log(1).unwrap();
+        let mode = fs::metadata(raft.join("raft.db")).unwrap().mode();
+        assert_eq!(mode & 0o7777, expected);
+    }
+}

@@ -43,6 +43,7 @@
 //! | autopilot | `CleanupDeadServers` | `raft::server_reports_its_raft_state` |
 //! | lists of data, `acl/token/self`, `acl/bootstrap` | whether a cluster is empty; the reset index | `acls::rescue_counts_data_and_resets_the_bootstrap` |
 //! | files | Raft's log and snapshots, `$TMPDIR/snapshot*` | `raft::server_reports_its_raft_state`, `raft::snapshots_appear_in_the_expected_files` |
+//! | | without its log, a server restarts at term 1, unless it gets a `raft.db` with a term | the tests in `run/missing_log.rs` |
 //! | | a restore saves its snapshot beyond the log before it loads it, and only then empties a WAL | `raft::restore_saves_its_snapshot_before_it_empties_the_wal` |
 //! | | a follower empties its WAL before it acknowledges a snapshot | `installSnapshot` in raft's `raft.go` |
 //! | | a partial snapshot ends in `.tmp` | `Create` in raft's `file_snapshot.go` |

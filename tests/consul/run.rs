@@ -14,6 +14,7 @@ mod long_suspicion;
 mod lost_node_id;
 mod lost_write;
 mod missing_information;
+mod missing_log;
 mod new_address;
 pub mod pods;
 mod promotion;

@@ -7,14 +7,18 @@
 //! can contain anything, including another cluster's log.
 
 mod bolt;
+mod empty_log;
 mod files;
+mod leftovers;
 mod log;
 mod replay;
 mod snapshots;
 mod store;
 mod wal;
 
+pub use empty_log::empty_log;
 pub use files::{ByteRange, Files};
+pub use leftovers::{LeftoverSnapshot, Leftovers};
 pub use replay::{CHUNKED_ENTRY_PROBLEM, ELECTION_ADVICE, Replay};
 pub use snapshots::Snapshot;
 pub use store::{LogStore, StoreKind};

@@ -172,6 +172,10 @@ reasons! {
     /// not bootstrap a new one. To do: Start a server that has the cluster's data. If all data is
     /// permanently lost, see [no volume has data](../runbook.md#no-volume-has-data).
     ClusterMarkerExists => TryAgain,
+    /// The volume has no Raft log, but still has a snapshot or WAL segments, so this server does not
+    /// bootstrap a new cluster over them. To do: Start a server that has its log. If none has, see
+    /// [the Raft log is missing](../runbook.md#the-raft-log-is-missing).
+    RaftLogMissing => TryAgain,
     /// convene cannot read or write the cluster marker, the ConfigMap that records whether a
     /// cluster exists. To do: Restore access to the Kubernetes API, or apply the Role in
     /// `deploy/server/access.yaml`.
@@ -440,9 +444,10 @@ reasons! {
     /// Pod stops. To do: Nothing if the other servers are ready, because this server then rejoins
     /// with an empty volume. Otherwise retain the volume with the command in the message.
     ClaimTerminating => NeedsOperator,
-    /// So many servers have lost their data that the rest cannot elect a leader. convene therefore
-    /// lets the servers with empty volumes vote, and the cluster continues without the writes that
-    /// only the lost volumes had. To do: Check whether your applications are missing writes.
+    /// The cluster continues without the writes that only lost data had. Either so many servers have
+    /// lost their data that convene lets empty servers vote, or a server [without a Raft
+    /// log](../runbook.md#the-raft-log-is-missing) starts on its snapshot. To do: Check whether
+    /// your applications are missing writes.
     DataLost => NeedsOperator,
     /// This recovery [drops recent intentions](../limits.md#entries-that-consul-drops-at-a-start).
     /// To do: Follow the instructions in the message. After the recovery, [restore the dropped
@@ -474,7 +479,7 @@ reasons! {
 
 impl Reason {
     /// Whether the file `convene/start-now` ends a wait that has this reason, on a server whose
-    /// volume is empty. A wait cannot be skipped if the volume is stale or in use.
+    /// volume has no Raft log. A wait cannot be skipped if the volume is stale or in use.
     pub const fn can_be_overridden(self) -> bool {
         matches!(
             self,
@@ -486,6 +491,7 @@ impl Reason {
                 | Self::NoLeader
                 | Self::PeerUnknown
                 | Self::PredecessorListed
+                | Self::RaftLogMissing
         )
     }
 }

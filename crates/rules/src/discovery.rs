@@ -49,7 +49,7 @@ pub enum PeerStatus {
     InCluster(PeerView),
     /// The agent is running, but has never been part of a cluster.
     Uninitialized,
-    /// convene has not started the server's agent yet, and the server has no data.
+    /// convene has not started the server's agent yet, and the server has no Raft log.
     Empty,
     /// convene has not started the server's agent yet, and the server has data.
     Starting,
@@ -295,7 +295,7 @@ impl fmt::Display for PeerStatus {
             }
             Self::Uninitialized => f.write_str("is running, but was never part of a cluster"),
             Self::Empty => {
-                f.write_str("is waiting for convene to start its agent, and has no data")
+                f.write_str("is waiting for convene to start its agent, and has no Raft log")
             }
             Self::Starting => f.write_str("is waiting for convene to start its agent"),
             Self::MissedGreeting => f.write_str("is starting"),

@@ -28,6 +28,7 @@ pub fn start(facts: &StartFacts<'_>, decision: &Decision) -> Explanation {
     let peers: Vec<_> = facts.discovery.peers.iter().map(peer_summary).collect();
     let facts = fields(&[
         ("has_data", &facts.volume.has_data),
+        ("has_leftovers", &facts.leftovers.is_some()),
         (
             "was_in_cluster",
             &facts.state().is_some_and(|it| it.in_cluster),

@@ -20,6 +20,9 @@
 //! | | is empty, and the marker records a cluster | wait for a server with data |
 //! | `Bootstrap` | is empty, and no cluster exists | once the server count is known, wait up to a minute for unresponsive peers, then bootstrap |
 //!
+//! A server that has [lost only its log](missing_log) counts as empty, but never bootstraps over
+//! the data that it has left. It waits, or as a single server starts on its snapshot (`Snapshot`).
+//!
 //! Under any rule, an empty server waits if a flag would make its agent form a second cluster. A
 //! server that keeps its data refuses to start if it cannot work without its [lost ID](node_id).
 //!
@@ -40,6 +43,7 @@
 
 pub mod commit;
 mod join;
+pub mod missing_log;
 pub mod node_id;
 pub mod old_address;
 pub mod promotion;
@@ -54,6 +58,7 @@ use crate::discovery::{Discovery, PeerStatus};
 use crate::volume::{PersistedState, STATE};
 use clap::ValueEnum;
 use convene_consul::quorum::bootstrap_expect;
+use convene_consul::raft_files::Leftovers;
 use convene_kubernetes::stateful_set::{Ordinal, marker_name};
 use convene_report::{Failure, Reason};
 use join::join;
@@ -119,6 +124,8 @@ pub struct StartFacts<'a> {
     /// Whether an agent flag makes an empty server bootstrap alone, regardless of the decision.
     pub forces_bootstrap: bool,
     pub volume: VolumeRecord,
+    /// The data on a volume that has no Raft log. Always `None` if it has one.
+    pub leftovers: Option<Leftovers>,
     pub node_id_file: NodeIdFile,
     pub node_id_setting: NodeIdSetting,
     /// The node ID stored with the data, if the user has configured a different one.
@@ -157,6 +164,7 @@ pub enum Rule {
     Join,
     Vote,
     Bootstrap,
+    Snapshot,
     /// The operator forced the start.
     StartNow,
 }
@@ -251,7 +259,12 @@ impl Rule {
 
 /// Returns what a starting server does next.
 pub fn decide(facts: &StartFacts<'_>) -> Decision {
-    let decision = apply_rules(facts);
+    let decision = match (apply_rules(facts), &facts.leftovers) {
+        (Decision::Start(start), Some(leftovers)) if start.bootstrap_expect.is_some() => {
+            missing_log::decide(facts, leftovers)
+        }
+        (decision, _) => decision,
+    };
     let Decision::Start(start) = decision else {
         return decision;
     };
@@ -281,7 +294,8 @@ pub fn starts_regardless_of_peers(facts: &StartFacts<'_>) -> bool {
 
 /// Whether a flag makes the agent form a cluster alone, although this start is meant to join one.
 fn would_lead_second_cluster(facts: &StartFacts<'_>, start: StartPlan) -> bool {
-    let is_empty = !facts.volume.has_data || start.archive;
+    let has_log = facts.volume.has_data || missing_log::kept_leftovers(facts, start).is_some();
+    let is_empty = !has_log || start.archive;
     facts.forces_bootstrap && is_empty && start.bootstrap_expect != Some(1)
 }
 
@@ -306,12 +320,20 @@ fn apply_rules(facts: &StartFacts<'_>) -> Decision {
         (true, _) if is_stale(facts) => with_stale_data(facts),
         (true, _) => Decision::Start(with_data(facts, peer_has_cluster)),
         (false, true) => join(facts),
-        (false, false) if facts.marker.has_cluster() => wait(
+        (false, false) if facts.marker.has_cluster() => wait_for_data(facts),
+        (false, false) => wait_for_starting_servers(facts).unwrap_or_else(|| bootstrap(facts)),
+    }
+}
+
+/// Decides for an empty server whose cluster is known only from the marker.
+fn wait_for_data(facts: &StartFacts<'_>) -> Decision {
+    match &facts.leftovers {
+        Some(leftovers) => missing_log::decide(facts, leftovers),
+        None => wait(
             Reason::ClusterMarkerExists,
             "waiting for another server to start with the cluster's data. This volume is empty, \
              but the cluster marker shows that a cluster exists",
         ),
-        (false, false) => wait_for_starting_servers(facts).unwrap_or_else(|| bootstrap(facts)),
     }
 }
 
@@ -400,6 +422,10 @@ pub fn start_now(facts: &StartFacts<'_>, blocker: &Failure) -> Option<StartPlan>
 pub fn should_suggest_start_now(facts: &StartFacts<'_>, blocker: &Failure) -> bool {
     let would_help = match blocker.reason {
         Reason::ClusterMarkerExists => false,
+        Reason::RaftLogMissing => facts
+            .leftovers
+            .as_ref()
+            .is_some_and(|it| it.snapshot.is_some()),
         Reason::PeerUnknown | Reason::DiscoveryFailed => {
             facts.marker.has_cluster() || facts.discovery.has_cluster()
         }

@@ -27,8 +27,8 @@ pub(super) async fn record_start(
     facts: &StartFacts<'_>,
     address: &Advertised,
 ) -> Result<Decision, Failure> {
-    // An earlier agent may have left snapshots without a log. Archive them, so that the server
-    // really starts empty.
+    // Archive whatever remains without a log, so that the server really starts empty. The rules
+    // allow no bootstrap if that includes data.
     if !facts.volume.has_data && context.data.has_nonempty_raft_dir()? {
         archive(&context.data)?;
     }

@@ -10,6 +10,7 @@ use crate::lifecycle::peers::{Search, service_by_api};
 use crate::settings::Config;
 use crate::volume::StateFile;
 use convene_consul::config::source::Source;
+use convene_consul::raft_files::Leftovers;
 use convene_report::Failure;
 use convene_rules::cluster::marker::{Marker, MarkerStatus};
 use convene_rules::discovery::{Discovery, Peer, PeerStatus};
@@ -56,10 +57,10 @@ pub(super) async fn observe<'a>(
     }
     let config = &context.config;
     let node_id_file = node_id::file(&context.data, &volume);
-    let stored_id = if volume.has_data {
-        volume.node_id.clone()
+    let (stored_id, leftovers) = if volume.has_data {
+        (volume.node_id.clone(), None)
     } else {
-        None
+        (None, context.data.read_raft(Leftovers::read)?)
     };
     volume.node_id = config.agent().node_id().or(volume.node_id);
     let mut facts = StartFacts {
@@ -75,6 +76,7 @@ pub(super) async fn observe<'a>(
         node_id_setting: node_id::setting(config),
         overridden_node_id: stored_id.filter(|id| Some(id) != volume.node_id.as_ref()),
         volume,
+        leftovers,
         state_file_error,
         peer_on_old_claim,
         marker,

@@ -8,6 +8,7 @@ use crate::settings::Config;
 use crate::volume::{DataDir, NODE_ID};
 use convene_report::{Failure, Reason};
 use convene_rules::cluster::ledger::{NodeIdSource, VolumeRecord};
+use convene_rules::start::missing_log::listed_node_id;
 use convene_rules::start::node_id::{Damage, NodeIdFile, NodeIdSetting, warning};
 use convene_rules::start::{Decision, StartFacts, StartPlan, decide, inherited_node_id};
 use tracing::warn;
@@ -45,7 +46,8 @@ pub(super) fn source(config: &Config, start: StartPlan, facts: &StartFacts<'_>) 
     } else {
         NodeIdSource::Chosen {
             new: new_id(),
-            inherited: inherited_node_id(start, &facts.discovery, facts.node_name),
+            inherited: inherited_node_id(start, &facts.discovery, facts.node_name)
+                .or_else(|| listed_node_id(facts, start)),
         }
     }
 }

@@ -7,15 +7,16 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
-/// The magic number of a bbolt meta page.
-const BOLT_MAGIC: u64 = 0xed0c_daed;
+/// The magic number and format version in a bbolt meta page.
+pub const BOLT_MAGIC: u32 = 0xed0c_daed;
+pub const BOLT_VERSION: u32 = 2;
 /// The length of a bbolt page header, page element and bucket header, which are all equal.
-const BOLT_HEADER_LEN: usize = 16;
+pub const BOLT_HEADER_LEN: usize = 16;
 /// bbolt's B+tree page types.
 const BRANCH_PAGE: u64 = 1;
-const LEAF_PAGE: u64 = 2;
+pub const LEAF_PAGE: u64 = 2;
 /// The bucket with the Raft log. Its keys are big-endian indexes.
-const LOG_BUCKET: &[u8] = b"logs";
+pub const LOG_BUCKET: &[u8] = b"logs";
 
 /// A log entry as encoded in bbolt.
 #[derive(Deserialize)]
@@ -68,6 +69,13 @@ pub fn value(file: &File, bucket: &[u8], key: &[u8]) -> Option<Vec<u8>> {
     database.find(root, key)
 }
 
+/// Returns the checksum that follows these fields in a meta page, which is their 64-bit FNV-1a.
+pub fn meta_checksum(fields: &[u8]) -> u64 {
+    fields.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+    })
+}
+
 fn decode_entry(value: &[u8]) -> Option<LogEntry<'_>> {
     let stored: BoltEntry = rmp_serde::from_slice(value).ok()?;
     Some(LogEntry {
@@ -97,7 +105,7 @@ impl<'a> Database<'a> {
         let read_meta = |at: u64| {
             let mut page = [0; 80];
             file.read_exact_at(&mut page, start + at).ok()?;
-            read_le::<4>(&page, 16).filter(|magic| *magic == BOLT_MAGIC)?;
+            read_le::<4>(&page, 16).filter(|magic| *magic == u64::from(BOLT_MAGIC))?;
             Some([
                 read_le::<8>(&page, 64)?,
                 read_le::<8>(&page, 32)?,

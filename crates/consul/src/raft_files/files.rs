@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 
 /// The file of the BoltDB log store, relative to the data directory.
 pub(super) const BOLT_DB: &str = "raft/raft.db";
+const WAL: &str = "raft/wal";
+const SNAPSHOTS: &str = "raft/snapshots";
 
 /// The Raft files, keyed by their path relative to the data directory, such as `raft/raft.db`.
 #[derive(Debug, Default)]
@@ -44,7 +46,7 @@ impl Files {
                         length: metadata.len(),
                     };
                     files.insert(name, range);
-                } else if name.starts_with("raft/wal") || name.starts_with("raft/snapshots") {
+                } else if is_read_by_consul(&name) {
                     directories.push(name);
                 }
             }
@@ -61,20 +63,32 @@ impl Files {
             bolt::read_log(&file, database.start, visit);
             return Ok(());
         }
-        // Segment names start with the index of their first entry, so this iterates in log order.
-        for (name, segment) in &self.0 {
-            if name.starts_with("raft/wal") {
-                segment
-                    .open()
-                    .and_then(|file| wal::read_segment(file, visit))
-                    .map_err(in_file(name))?;
-            }
+        for (name, segment) in self.segments() {
+            segment
+                .open()
+                .and_then(|file| wal::read_segment(file, visit))
+                .map_err(in_file(name))?;
         }
         Ok(())
     }
 
+    /// Returns the WAL's segment files. Their names start with the index of their first entry, so
+    /// they are in log order.
+    pub(super) fn segments(&self) -> impl Iterator<Item = (&PathBuf, &ByteRange)> {
+        self.0.iter().filter(|(name, _)| {
+            name.parent() == Some(Path::new(WAL))
+                && name.extension().is_some_and(|extension| extension == "wal")
+        })
+    }
+
     /// Returns the directory and metadata of the snapshot that Consul would load.
     pub(super) fn newest_snapshot(&self) -> Option<(&Path, SnapshotMeta)> {
+        self.snapshots()
+            .max_by_key(|(_, meta)| (meta.term, meta.index))
+    }
+
+    /// Returns the directory and metadata of each snapshot that Consul would try to load.
+    pub(super) fn snapshots(&self) -> impl Iterator<Item = (&Path, SnapshotMeta)> {
         self.0
             .iter()
             .filter(|(name, _)| name.ends_with("meta.json"))
@@ -88,8 +102,15 @@ impl Files {
                     .extension()
                     .is_none_or(|extension| extension != "tmp")
             })
-            .max_by_key(|(_, meta): &(_, SnapshotMeta)| (meta.term, meta.index))
     }
+}
+
+/// Whether Consul reads the files in this subdirectory of `raft`. A mount point can also contain
+/// `lost+found` and convene's archive.
+fn is_read_by_consul(directory: &Path) -> bool {
+    directory == Path::new(WAL)
+        || directory == Path::new(SNAPSHOTS)
+        || directory.parent() == Some(Path::new(SNAPSHOTS)) && !directory.ends_with("lost+found")
 }
 
 impl ByteRange {

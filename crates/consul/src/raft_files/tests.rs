@@ -278,3 +278,39 @@ fn replay_only_considers_live_entries_after_snapshot() {
         );
     }
 }
+
+#[test]
+fn only_complete_snapshots_and_segments_with_entries_are_leftovers() {
+    let snapshot = |directory: &str, index: u64, state: &str| {
+        let peers = raft_configuration("own");
+        let meta = json!({"Term": 2, "Index": index, "Size": 4, "Configuration": peers});
+        vec![
+            (format!("{directory}/meta.json"), meta.to_string().into()),
+            (format!("{directory}/state.bin"), state.into()),
+        ]
+    };
+    let file = |name: &str, bytes: Vec<u8>| vec![(name.to_owned(), bytes)];
+    let entries = segment(&log_of("own", b""));
+    let older = snapshot("snapshots/2-9-1", 9, "data");
+    // `expected` holds the snapshot's index, and whether the WAL has entries.
+    #[rustfmt::skip]
+    let cases = [
+        ("a snapshot", older.clone(), Some((Some(9), false))),
+        ("two snapshots", [snapshot("snapshots/2-10-2", 10, "data"), older.clone()].concat(), Some((Some(10), false))),
+        ("a truncated newer one", [snapshot("snapshots/2-10-2", 10, "da"), older.clone()].concat(), Some((Some(9), false))),
+        ("no state.bin", older[..1].to_vec(), None),
+        ("no meta.json", older[1..].to_vec(), None),
+        ("an unfinished snapshot", snapshot("snapshots/2-9-1.tmp", 9, "data"), None),
+        ("an archived snapshot", snapshot("snapshots/convene-archive/1/2-9-1", 9, "data"), None),
+        ("a segment", file("wal/1.wal", entries.clone()), Some((None, true))),
+        ("a preallocated segment", file("wal/1.wal", vec![0; 512]), None),
+        ("a preallocated tail", [file("wal/1.wal", entries.clone()), file("wal/5.wal", vec![0; 512])].concat(), Some((None, true))),
+        ("an archived segment", file("wal/convene-archive/1/1.wal", entries), None),
+    ];
+    for (case, files, expected) in cases {
+        let files = Vec::from_iter(files.iter().map(|(name, bytes)| (&**name, bytes.clone())));
+        let leftovers = Leftovers::read(create_volume(&files).path()).unwrap();
+        let actual = leftovers.map(|it| (it.snapshot.map(|it| it.position.1), it.has_wal_entries));
+        assert_eq!(actual, expected, "{case}");
+    }
+}

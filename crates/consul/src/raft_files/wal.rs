@@ -82,6 +82,11 @@ pub fn read_segment(file: impl Read, visit: &mut impl FnMut(LogEntry)) -> io::Re
     Ok(())
 }
 
+/// Whether a segment file starts with an entry.
+pub fn has_entries(file: impl Read) -> io::Result<bool> {
+    Frames::open(file)?.map_or(Ok(false), |mut frames| frames.skip_to_entry())
+}
+
 impl Segment {
     /// Returns the position of this segment's last entry whose index is at most `index`. Reads no
     /// further than that, and verifies no checksums.

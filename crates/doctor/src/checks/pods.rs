@@ -389,6 +389,20 @@ fn data_on_stopped_servers(view: &View) -> Option<(String, String)> {
     ))
 }
 
+pub fn raft_log_missing(view: &View) -> Option<Finding> {
+    let reason = Reason::RaftLogMissing;
+    Finding::per_server(view, "pod", |server| {
+        if !server.is_waiting_for(reason) {
+            return None;
+        }
+        let mut events = server.warning_events.items_or_empty().iter();
+        let event = events.rfind(|event| event.reason == Some(reason.to_string()))?;
+        let fix = "start any server that still has its log. If none has, follow \
+                   docs/runbook.md#the-raft-log-is-missing";
+        Some((event.message.clone().unwrap_or_default(), fix.to_owned()))
+    })
+}
+
 pub fn marker_refused(view: &View) -> Option<Finding> {
     let reason = Reason::ClusterMarkerRefused;
     let mut servers = view.servers.iter();

@@ -110,7 +110,7 @@ checks! {
          starting, holding an election, or unable to reach each other.",
         explained_by [
             TwoClusters, QuorumLost, NotBootstrapped, VolumesEmpty, ClusterMarkerRefused,
-            NodeIdChanged
+            NodeIdChanged, RaftLogMissing
         ];
     NotBootstrapped Error Outage [Agents] agents::not_bootstrapped,
         "The servers are running, but have never bootstrapped a cluster.";
@@ -136,6 +136,9 @@ checks! {
     VolumesEmpty Error Outage [Events] pods::volumes_empty,
         "The volumes of the running servers are empty, although a cluster existed before. The \
          servers are waiting instead of bootstrapping a new cluster.";
+    RaftLogMissing Error Cause [Events] pods::raft_log_missing,
+        "A server has lost its Raft log, but still has a snapshot or WAL segments. It is waiting \
+         instead of bootstrapping a new cluster over them.";
     PodNotRunning Error Cause [Events] pods::not_running,
         "A server's Pod is missing or fails to start.",
         explained_by [DataNotReadable, VolumesOnOneNode, OutOfMemory];
@@ -148,7 +151,7 @@ checks! {
         "A server has not been ready for over a minute, which is longer than a normal startup.",
         explained_by [
             DiskFull, LogSealed, NotStoring, CertificateRejected, ServerPortClosed, PodNotDeleted,
-            AuthorityEnds
+            AuthorityEnds, RaftLogMissing
         ];
     ProbePort Error Related [] manifests::probe_port,
         "The probes use a port that `convene run` does not listen on.";

@@ -66,6 +66,7 @@ pub enum Problem {
     ProbeKillsServers,
     ProbePort,
     QuorumLost,
+    RaftLogMissing,
     ReadinessProbe,
     RescueUnfinished,
     RoleIncomplete,

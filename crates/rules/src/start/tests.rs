@@ -1,6 +1,7 @@
 //! Tests for the start decision. Server N has the address 10.0.0.N, and this server is number 2.
 
 mod lost_node_id;
+mod missing_log;
 mod promotion;
 mod without_marker;
 
@@ -98,6 +99,7 @@ fn in_cluster_state() -> PersistedState {
 struct StartScenario {
     state: Option<PersistedState>,
     has_data: bool,
+    leftovers: Option<Leftovers>,
     node_id: Option<&'static str>,
     node_id_file: NodeIdFile,
     node_id_setting: NodeIdSetting,
@@ -122,6 +124,7 @@ impl Default for StartScenario {
         Self {
             state: None,
             has_data: false,
+            leftovers: None,
             node_id: None,
             node_id_file: NodeIdFile::default(),
             node_id_setting: NodeIdSetting::default(),
@@ -190,6 +193,7 @@ impl StartScenario {
                 node_id: self.node_id.map(str::to_owned),
                 has_peers_json: self.has_peers_json,
             },
+            leftovers: self.leftovers,
             peer_on_old_claim: self.peer_on_old_claim.map(str::to_owned),
             marker: self.marker,
             discovery,

@@ -46,6 +46,7 @@ pub fn start_facts<'a>(
         forces_bootstrap: false,
         state_file_error: None,
         volume,
+        leftovers: None,
         peer_on_old_claim: None,
         marker: MarkerStatus::Unused,
         node_id_file: Default::default(),

@@ -66,6 +66,11 @@ pub const CASES: &[CheckCase] = &[
         |view| set_waiting(&mut view.servers[1], JUST_NOW, Reason::ClusterMarkerExists),
     ),
     (
+        "RaftLogMissing",
+        |view| set_waiting(&mut view.servers[1], JUST_NOW, Reason::RaftLogMissing),
+        |view| set_waiting(&mut view.servers[1], JUST_NOW, Reason::ClusterMarkerExists),
+    ),
+    (
         "Sidecar",
         |view| set_container_name(view, "istio-proxy"),
         |view| set_container_name(view, "exporter"),

@@ -1,0 +1,97 @@
+//! Decides for a server that has no Raft log, but still has a snapshot or WAL segments: its
+//! *leftovers*. An operator may have deleted the log, as public advice for a corrupt one suggests.
+//!
+//! Such a server has forgotten its votes, so it joins a running cluster as an empty server, and
+//! archives its leftovers. But if no peer is in a cluster, they may be the only copy of the data.
+//! This rule then replaces a start with a `bootstrap_expect`, and the wait `ClusterMarkerExists`.
+//!
+//! A single server starts on its snapshot, as with plain Consul. That must not happen:
+//!
+//! - if another server may have newer data: more are expected, one responds, or the state file or
+//!   the marker lists one;
+//! - unless the snapshot lists this server's node ID as the only voter;
+//! - if a WAL segment has entries, which the operator may still be able to save;
+//! - if the data is stale.
+//!
+//! The server then waits, and leaves its files in place.
+
+use super::{
+    Decision, Expect, Rule, StartFacts, StartPlan, is_stale, must_defer_to_first_pod, wait,
+    with_stale_data,
+};
+use crate::cluster::marker::is_claim_of;
+use crate::discovery::Peer;
+use convene_consul::raft_files::{LeftoverSnapshot, Leftovers};
+use convene_report::Reason;
+
+pub(super) fn decide(facts: &StartFacts<'_>, leftovers: &Leftovers) -> Decision {
+    if is_stale(facts) {
+        return with_stale_data(facts);
+    }
+    match &leftovers.snapshot {
+        Some(snapshot)
+            if !leftovers.has_wal_entries
+                && is_single_server(facts)
+                && is_only_voter(facts, snapshot) =>
+        {
+            Decision::Start(Rule::Snapshot.start())
+        }
+        _ => wait(Reason::RaftLogMissing, describe(leftovers)),
+    }
+}
+
+/// Returns the leftovers if this start keeps them, together with the node ID. The server then gets
+/// an empty log, and starts like one with data.
+///
+/// A forced start keeps them in any wait, because the wait can change before convene finds the
+/// operator's file.
+pub fn kept_leftovers<'a>(facts: &'a StartFacts<'_>, start: StartPlan) -> Option<&'a Leftovers> {
+    let are_kept = match start.rule {
+        Rule::Snapshot => true,
+        Rule::StartNow => !facts.discovery.has_cluster() && !is_stale(facts),
+        _ => false,
+    };
+    facts.leftovers.as_ref().filter(|_| are_kept)
+}
+
+/// Returns the node ID on the volume, if the server starts in order to vote and its snapshot lists
+/// that ID. Under a new ID, it would be a voter only a minute later.
+pub fn listed_node_id(facts: &StartFacts<'_>, start: StartPlan) -> Option<String> {
+    let peers = &facts.leftovers.as_ref()?.snapshot.as_ref()?.peers;
+    let id = facts.volume.node_id.as_ref()?;
+    (start.rule == Rule::Vote && peers.iter().any(|peer| peer.id == *id)).then(|| id.clone())
+}
+
+/// Whether the cluster has one server, and nothing shows that it had more after the snapshot.
+fn is_single_server(facts: &StartFacts<'_>) -> bool {
+    let last_peers = facts.state().and_then(|state| state.raft_peers.as_ref());
+    let mut claims = facts.marker.marker().into_iter().flat_map(|it| &it.owners);
+    facts.expect == Expect::Servers(1)
+        && !must_defer_to_first_pod(facts)
+        && !facts.discovery.peers.iter().any(Peer::responds)
+        && last_peers.is_none_or(|peers| peers.len() == 1)
+        && claims.all(|claim| is_claim_of(claim, facts.pod_name))
+}
+
+fn is_only_voter(facts: &StartFacts<'_>, snapshot: &LeftoverSnapshot) -> bool {
+    let voters: Vec<_> = snapshot.peers.iter().filter(|peer| peer.voter).collect();
+    matches!(voters[..], [voter] if facts.volume.node_id.as_ref() == Some(&voter.id))
+}
+
+fn describe(leftovers: &Leftovers) -> String {
+    let data = match &leftovers.snapshot {
+        Some(LeftoverSnapshot {
+            position: (_, index),
+            ..
+        }) => format!(
+            "a snapshot at index {index}. If no server has a log, continue with the newest \
+             snapshot: first create convene/start-now on the server with the highest index"
+        ),
+        None => "entries in raft/wal that Consul cannot use, and no snapshot".to_owned(),
+    };
+    format!(
+        "waiting for another server to start with the cluster's data. This volume has no Raft log, \
+         but it has {data}. To discard the data instead, rename the directory raft on each server. \
+         See docs/runbook.md#the-raft-log-is-missing"
+    )
+}

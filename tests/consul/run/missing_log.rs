@@ -1,0 +1,212 @@
+//! Tests real servers whose Raft log was deleted, but which still have their snapshots.
+
+use reqwest::Method;
+use std::fs;
+use std::path::Path;
+use support::command::consul_binary;
+use support::fake_agent::{SINGLE_SERVER, write_file};
+use support::kubernetes::Kubernetes;
+use support::local_cluster::{put_on_all, start_with, three_servers, until_all_ready};
+use support::server::LocalServer;
+use support::stateful_set::{MARKER, installed};
+
+const BOLT_DB: &str = r#"-hcl=raft_logstore { backend = "boltdb" }"#;
+const WAL: &str = r#"-hcl=raft_logstore { backend = "wal" }"#;
+/// Makes each snapshot compact the log, as 10,000 writes would.
+const SHORT_LOG: &str = "-hcl=raft_trailing_logs = 1";
+
+/// Makes this server snapshot its own state. Consul may take the snapshot and fail to send it.
+fn try_snapshot(server: &LocalServer) -> bool {
+    let response = server.agent().send(Method::GET, "/v1/snapshot?stale", "");
+    response.is_some_and(|(status, _)| status == 200)
+}
+
+fn take_snapshot(server: &LocalServer) {
+    server.until("a snapshot", || try_snapshot(server).then_some(()));
+}
+
+/// Kills a server, and deletes its log as public advice suggests.
+fn delete_log(server: &mut LocalServer) {
+    server.kill();
+    fs::remove_file(server.data.join("raft/raft.db"))
+        .or_else(|_| fs::remove_dir_all(server.data.join("raft/wal")))
+        .unwrap();
+}
+
+fn snapshots(server: &LocalServer) -> Vec<String> {
+    let entries = fs::read_dir(server.data.join("raft/snapshots")).unwrap();
+    let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let mut names: Vec<_> = names.collect();
+    names.sort();
+    names
+}
+
+fn node_id(server: &LocalServer) -> String {
+    fs::read_to_string(server.data.join("node-id")).unwrap()
+}
+
+/// Deletes the log of a single server and starts it again. The server then stores the KV entry
+/// `later`, compacts its log and restarts.
+fn restart_twice_without_the_log(server: &mut LocalServer, start: impl Fn(&mut LocalServer)) {
+    // Each start raises Raft's term.
+    for key in ["first", "second"] {
+        server.kill();
+        start(server);
+        server.put(key, "x");
+        take_snapshot(server);
+    }
+    delete_log(server);
+    start(server);
+    server.until_key("second");
+    for _ in 0..3 {
+        server.put("later", "x");
+    }
+    try_snapshot(server);
+    server.kill();
+    start(server);
+}
+
+/// This is why convene gives such a server a log with the snapshot's term.
+#[test]
+#[ignore = "needs consul"]
+fn plain_consul_starts_on_its_snapshot_but_cannot_restart() {
+    let consul = consul_binary();
+    let mut server = LocalServer::new("consul-server-0");
+    restart_twice_without_the_log(&mut server, |server| {
+        server.run_plain(&consul, &["-server", "-bootstrap", SHORT_LOG]);
+    });
+    assert_ne!(server.wait_for_exit(), 0);
+    assert!(server.output_since_start().contains("log not found"));
+}
+
+fn assert_single_server_survives(server: &mut LocalServer, options: &[&str], store: &str) {
+    let consul = consul_binary();
+    restart_twice_without_the_log(server, |server| {
+        let command = server.consul(&consul, &["-server", SHORT_LOG, store]);
+        server.run(options, &command);
+        server.until_logged("Ready");
+    });
+    for key in ["first", "second", "later"] {
+        server.until_key(key);
+    }
+    assert_eq!(server.count("DataLost"), 1);
+    assert_eq!(server.count("DataArchived"), 0);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn single_server_starts_on_its_snapshot_and_keeps_later_writes() {
+    let mut server = LocalServer::new("consul-server-0");
+    assert_single_server_survives(&mut server, &SINGLE_SERVER, BOLT_DB);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn single_server_with_a_marker_starts_on_its_snapshot_and_keeps_later_writes() {
+    let (kubernetes, [mut server]) = installed::<1>("60s");
+    assert_single_server_survives(&mut server, &[], WAL);
+    assert!(kubernetes.events().contains(&"DataLost".to_owned()));
+}
+
+/// Three servers that have lost their logs and wait. Only the snapshot of the last one has the KV
+/// entry `newest`.
+struct Outage {
+    servers: [LocalServer; 3],
+    kubernetes: Option<Kubernetes>,
+}
+
+impl Outage {
+    fn without_marker(consul: &Path) -> Self {
+        let (servers, options) = three_servers();
+        Self::cause(consul, servers, &options, BOLT_DB, None)
+    }
+
+    fn with_marker(consul: &Path) -> Self {
+        let (kubernetes, servers) = installed("60s");
+        Self::cause(consul, servers, &[], WAL, Some(kubernetes))
+    }
+
+    fn cause(
+        consul: &Path,
+        mut servers: [LocalServer; 3],
+        options: &[String],
+        store: &str,
+        kubernetes: Option<Kubernetes>,
+    ) -> Self {
+        for server in &mut servers {
+            start_with(server, consul, options, &[store]);
+        }
+        until_all_ready(&servers);
+        put_on_all(&servers, "older", "x");
+        servers.iter().for_each(take_snapshot);
+        servers[2].put("newest", "x");
+        take_snapshot(&servers[2]);
+        servers.iter_mut().for_each(delete_log);
+        for server in &mut servers {
+            let before = snapshots(server);
+            start_with(server, consul, options, &[store]);
+            server.until_logged("RaftLogMissing");
+            assert_eq!(snapshots(server), before);
+        }
+        Self {
+            servers,
+            kubernetes,
+        }
+    }
+
+    fn continue_with_the_newest_snapshot(self) {
+        let newest = &self.servers[2];
+        let ids = self.servers.each_ref().map(node_id);
+        let indexes = snapshots(newest).into_iter();
+        let indexes = indexes.map(|name| name.split('-').nth(1).unwrap().parse::<u64>().unwrap());
+        let index = indexes.max().unwrap().to_string();
+        assert_ne!(newest.count_mentioning("RaftLogMissing", &index), 0);
+        write_file(newest, "convene/start-now", "");
+        until_all_ready(&self.servers);
+        for server in &self.servers {
+            server.until_key("newest");
+        }
+        assert_eq!(self.servers.each_ref().map(node_id), ids);
+        let archives = self.servers.each_ref().map(|it| it.count("DataArchived"));
+        assert_eq!(archives, [1, 1, 0]);
+    }
+
+    fn discard_the_data(self) {
+        for server in &self.servers {
+            fs::rename(server.data.join("raft"), server.data.join("raft.old")).unwrap();
+        }
+        if let Some(kubernetes) = &self.kubernetes {
+            for server in &self.servers {
+                server.until_logged("ClusterMarkerExists");
+            }
+            kubernetes.delete(MARKER);
+        }
+        until_all_ready(&self.servers);
+        put_on_all(&self.servers, "new", "x");
+        assert!(self.servers.iter().all(|it| !it.agent().has("older")));
+    }
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn servers_without_a_marker_continue_with_the_newest_snapshot() {
+    Outage::without_marker(&consul_binary()).continue_with_the_newest_snapshot();
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn servers_with_a_marker_continue_with_the_newest_snapshot() {
+    Outage::with_marker(&consul_binary()).continue_with_the_newest_snapshot();
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn servers_without_a_marker_bootstrap_once_their_data_is_discarded() {
+    Outage::without_marker(&consul_binary()).discard_the_data();
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn servers_with_a_marker_bootstrap_once_their_data_is_discarded() {
+    Outage::with_marker(&consul_binary()).discard_the_data();
+}
