@@ -22,7 +22,7 @@ fn member() -> LocalServer {
     let server = fake("");
     let state = json!({"node_name": server.name, "server": true, "in_cluster": true});
     for (file, text) in [
-        ("raft/raft.db", ""),
+        ("raft/raft.db", "data"),
         ("convene/state.json", &state.to_string()),
     ] {
         let path = server.data.join(file);

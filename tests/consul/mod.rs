@@ -5,6 +5,7 @@ mod backup;
 mod check;
 mod committed;
 mod contract;
+mod damaged_volumes;
 mod doctor;
 mod init;
 mod join;

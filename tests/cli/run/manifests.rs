@@ -205,7 +205,7 @@ fn read_only_volume_does_not_block_a_server_with_data() {
     ] {
         let mut server = fake(script);
         if has_data {
-            write_file(&server, "raft/raft.db", "");
+            write_file(&server, "raft/raft.db", "data");
         }
         let mount = "mount --bind \"$0\" \"$0\" && mount -o remount,bind,ro \"$0\" && exec \"$@\"";
         let (data, command) = (server.data.display().to_string(), agent(&server));

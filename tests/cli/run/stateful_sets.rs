@@ -15,7 +15,7 @@ fn with_lock_held(leader: bool) -> (Kubernetes, LocalServer) {
     let kubernetes = api();
     let mut server = fake(RUN_UNTIL_SIGTERM);
     // A server with data starts immediately.
-    write_file(&server, "raft/raft.db", "");
+    write_file(&server, "raft/raft.db", "data");
     let pods = [server.ip, new_ip(), new_ip()];
     kubernetes.create_stateful_set("consul-server", &pods);
     kubernetes.apply(LOCK, json!({"spec": {"holderIdentity": "consul-server-1"}}));

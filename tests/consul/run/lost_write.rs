@@ -2,7 +2,7 @@
 //! write is kept.
 //!
 //! 1. Servers A and B acknowledge the write X while C is down.
-//! 2. B loses its disk, and A stops.
+//! 2. B loses its disk or its log, and A stops.
 //! 3. C returns with its disk, and B returns at its old address with an empty disk.
 //!
 //! Plain Consul elects C with B's vote. The cluster has then lost X, and A discards X too when it
@@ -10,6 +10,7 @@
 //! leader.
 
 use support::command::consul_binary;
+use support::fake_agent::write_file;
 use support::local_cluster::{
     retry_joins, sort_leader_first, start, start_plain, three_servers, until_voters,
 };
@@ -19,10 +20,11 @@ use support::server::LocalServer;
 type StartServer<'a> = &'a dyn Fn(&mut LocalServer);
 
 /// Injects the failures up to the point just before B returns: A is down, C is running, and B has
-/// an empty disk.
+/// suffered `damage`.
 fn fail_until_b_is_empty(
     mut servers: [LocalServer; 3],
     start: StartServer<'_>,
+    damage: fn(&LocalServer),
 ) -> [LocalServer; 3] {
     servers.iter_mut().for_each(start);
     servers.iter().for_each(|server| until_voters(server, 3));
@@ -31,7 +33,7 @@ fn fail_until_b_is_empty(
     c.kill();
     a.put("x", "acknowledged");
     b.kill();
-    b.wipe();
+    damage(b);
     a.kill();
     start(c);
     c.until("its data", || {
@@ -61,7 +63,7 @@ fn plain_consul_loses_an_acknowledged_write() {
         flags.push("-hcl=autopilot { min_quorum = 3 }".to_owned());
         start_plain(server, &consul, &flags);
     };
-    let [mut a, mut b, c] = fail_until_b_is_empty(servers, &plain);
+    let [mut a, mut b, c] = fail_until_b_is_empty(servers, &plain, LocalServer::wipe);
     let elections = || c.output().matches("election won").count();
     let before = elections();
     plain(&mut b);
@@ -73,10 +75,21 @@ fn plain_consul_loses_an_acknowledged_write() {
 #[test]
 #[ignore = "needs consul"]
 fn with_convene_no_acknowledged_write_is_lost() {
+    assert_convene_keeps_x(LocalServer::wipe);
+}
+
+/// Consul initializes an empty `raft.db`, and ignores any WAL beside it.
+#[test]
+#[ignore = "needs consul"]
+fn server_with_a_log_of_zero_bytes_does_not_vote() {
+    assert_convene_keeps_x(|server| write_file(server, "raft/raft.db", ""));
+}
+
+fn assert_convene_keeps_x(damage: fn(&LocalServer)) {
     let consul = consul_binary();
     let (servers, options) = three_servers();
     let convene = |server: &mut LocalServer| start(server, &consul, &options);
-    let [mut a, mut b, c] = fail_until_b_is_empty(servers, &convene);
+    let [mut a, mut b, c] = fail_until_b_is_empty(servers, &convene, damage);
     convene(&mut b);
     b.until_logged("NoLeader");
     let failed_elections = || c.output().matches("Election timeout reached").count();

@@ -6,7 +6,7 @@
 use super::files::{BOLT_DB, in_file};
 use super::log::LogEntry;
 use super::{bolt, wal};
-use crate::LogPosition;
+use crate::{LogPosition, if_exists};
 use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind};
 use std::ops::RangeInclusive;
@@ -23,12 +23,13 @@ pub enum StoreKind {
 
 impl StoreKind {
     /// Returns the store that holds the log in `data_dir`, if there is one. If `raft.db` exists,
-    /// Consul ignores the WAL regardless of its config (Consul 1.22.6).
+    /// Consul ignores the WAL regardless of its config (Consul 1.22.6). A database of zero bytes has
+    /// neither entries nor votes, so it is no log.
     pub fn of(data_dir: &Path) -> io::Result<Option<Self>> {
         for kind in [Self::BoltDb, Self::Wal] {
-            let exists = data_dir.join(kind.database()).try_exists();
-            if exists.map_err(in_file(kind.database()))? {
-                return Ok(Some(kind));
+            let metadata = if_exists(data_dir.join(kind.database()).metadata());
+            if let Some(metadata) = metadata.map_err(in_file(kind.database()))? {
+                return Ok((metadata.len() > 0).then_some(kind));
             }
         }
         Ok(None)

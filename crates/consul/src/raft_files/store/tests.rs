@@ -179,3 +179,18 @@ fn store_that_an_agent_has_locked_is_not_opened() {
     agent.unlock().unwrap();
     assert!(LogStore::open(volume.path()).is_ok());
 }
+
+#[test]
+fn database_of_zero_bytes_is_no_log() {
+    const META: &str = "wal/wal-meta.db";
+    for (files, expected) in [
+        (&[("raft.db", "")][..], None),
+        (&[(META, "")], None),
+        (&[("raft.db", ""), (META, "log")], None),
+        (&[("raft.db", "log"), (META, "")], Some(StoreKind::BoltDb)),
+    ] {
+        let files = Vec::from_iter(files.iter().map(|(name, text)| (*name, Vec::from(*text))));
+        let kind = StoreKind::of(create_volume(&files).path()).unwrap();
+        assert_eq!(kind, expected, "{files:?}");
+    }
+}
