@@ -20,7 +20,8 @@ use crate::lifecycle::cluster::record::{
 };
 use crate::lifecycle::context::Context;
 use crate::volume::RecoverySpace;
-use convene_report::Failure;
+use convene_consul::raft_files::DAMAGED_LOG_PROBLEM;
+use convene_report::{Failure, Reason};
 use convene_rules::cluster::marker::MarkerStatus;
 use convene_rules::recover::facts::RecoveryFacts;
 use convene_rules::recover::{all_met, preconditions, print_preconditions};
@@ -74,6 +75,12 @@ pub async fn recover(
     }
     let this_server = &facts.this_server;
     let replay_log = replay::read(context)?;
+    if replay_log.is_damaged {
+        print(format!(
+            "{}: this server {DAMAGED_LOG_PROBLEM}",
+            Reason::RaftLogDamaged
+        ));
+    }
     let blocker = ReplayBlocker::of(&replay_log, &protection);
     if let Some(blocker) = blocker {
         if !this_server.is_running {

@@ -178,7 +178,7 @@ async fn wait_for_start<'a>(
     own_ips: &BTreeSet<IpAddr>,
 ) -> Result<(StartPlan, StartFacts<'a>), Failure> {
     let (mut progress, start_time) = (WaitReporter::new(context), Instant::now());
-    let recovery_crash_blocker = pending_recovery::recovery_crash_blocker(context);
+    let recovery_crash_blocker = pending_recovery::recovery_crash_blocker(context).await;
     let mut decisions = DecisionLog::new("start");
     let mut has_announced_predecessor = false;
     loop {

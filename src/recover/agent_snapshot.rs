@@ -23,11 +23,12 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 /// Saves a best-effort backup snapshot if that is safe, and returns a status message. The recovery
 /// does not depend on it.
 pub async fn save_backup(context: &Context, this_server: &ThisServer, log: &Replay) -> String {
+    let may_have_dropped = log.has_droppable().is_some_and(|has| has || log.is_damaged);
     let skip_reason = if this_server.last_log.is_none() {
         "the agent reports no Raft log"
     } else if RecoverySpace::of(&context.data).is_some_and(|space| !space.has_room_for_copy()) {
         "the recovery may need the disk space"
-    } else if log.has_droppable() == Some(true) && !has_stand_in_api(context) {
+    } else if may_have_dropped && !has_stand_in_api(context) {
         "the agent's state may lack intentions that are in its log"
     } else {
         return save(context, this_server).await;

@@ -11,7 +11,8 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::thread::{sleep, spawn};
 use std::time::Duration;
-use support::fake_agent::agent;
+use support::deadline::BoundedOutput;
+use support::fake_agent::{agent, write_file};
 use support::http::serve;
 use support::kubernetes::{Kubernetes, NAMESPACE};
 use support::mock_agent::serve_agent;
@@ -94,6 +95,35 @@ fn server_that_joined_during_the_downtime_may_have_newer_data() {
         recover(first, &["--stopped=consul-server-1"]),
         refused(&["LatestData"])
     );
+}
+
+/// The agent's own snapshot would cover any intentions that the damage hides, although the agent
+/// may have dropped them at its start.
+#[test]
+fn damaged_log_causes_a_warning_and_prevents_only_the_backup() {
+    let header = [&0x58eb_6b0d_u64.to_le_bytes()[..], &[0; 24]].concat();
+    let entry = [1, 0, 0, 0, 5, 0, 0, 0, 1, 1, 0, 0, 0, 0, 0, 0];
+    let wrong_commit = [3, 0, 0, 0, 0, 0, 0, 0];
+    // A single wrong checksum is a torn tail.
+    for (wrong_commits, is_damaged) in [(1, false), (2, true)] {
+        let (_kubernetes, [first, second, _]) = three_stopped_servers();
+        fs::remove_file(first.data.join("raft/raft.db")).unwrap();
+        write_file(&first, "raft/wal/wal-meta.db", "data");
+        let segment = [&header[..], &entry, &wrong_commit.repeat(wrong_commits)].concat();
+        write_file(&first, "raft/wal/1.wal", segment);
+        let mut responses = leaderless(&first, 9);
+        responses["/v1/snapshot"] = json!("backup");
+        responses["/v1/agent/self"]["Stats"]["raft"]["latest_configuration"] = json!(format!(
+            "[{{Suffrage:Voter ID:0 Address:{}:8300}} {{Suffrage:Voter ID:1 Address:{}:8300}}]",
+            first.ip, second.ip
+        ));
+        serve_agent(SocketAddr::new(first.ip, 8500), responses);
+        let mut command = first.convene(["recover", "--yes", BOTH_PEERS_STOPPED]);
+        let output = String::from_utf8(command.bounded_output().unwrap().stdout).unwrap();
+        assert!(first.data.join("raft/peers.json").exists(), "{output}");
+        assert_eq!(output.contains("RaftLogDamaged"), is_damaged);
+        assert_eq!(first.data.join("recovery-2-9.snap").exists(), !is_damaged);
+    }
 }
 
 /// A server that has a snapshot and an empty log reports the index 0, however new its data is.

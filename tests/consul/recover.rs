@@ -1,6 +1,7 @@
 //! Tests `convene recover` with real Consul servers, after a permanent loss of quorum and on a
 //! restored volume.
 
+mod damaged_log;
 mod entries;
 mod large_value;
 mod scripts;

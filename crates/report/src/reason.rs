@@ -107,6 +107,11 @@ reasons! {
     /// server with that setting. [Replace one disk at a
     /// time](../runbook.md#a-disk-or-node-is-permanently-lost) instead, starting with this one.
     RaftLogIgnored => Success,
+    /// convene cannot read all of this server's Raft log, so a `peers.json` recovery may drop entries
+    /// or crash. To do: After the recovery, [check your
+    /// intentions](../recovery.md#intentions-are-missing-after-a-recovery). If Consul crashes,
+    /// [recover by election](../recovery.md#recover-by-election).
+    RaftLogDamaged => Success,
     /// After a restart, the per-Pod Service did not route to this server within 3 s. The agent
     /// starts at that address anyway, which can cause an election before Consul 1.21. To do: If
     /// this happens at every restart, check how long kube-proxy takes to update its rules.

@@ -5,7 +5,9 @@ use super::peers_json;
 use super::record::{Error, update_volume};
 use crate::lifecycle::context::Context;
 use crate::volume::RecoverySpace;
-use convene_consul::raft_files::{CHUNKED_ENTRY_PROBLEM, ELECTION_ADVICE, Replay};
+use convene_consul::raft_files::{
+    CHUNKED_ENTRY_PROBLEM, DAMAGED_LOG_PROBLEM, ELECTION_ADVICE, Replay,
+};
 use convene_report::{Failure, Reason, error_chain};
 use tracing::warn;
 
@@ -36,12 +38,18 @@ pub fn cancel(context: &Context, why: &str) -> Result<(), Error> {
 }
 
 /// Returns a failure if starting with this volume's `peers.json` would crash the agent. An
-/// unreadable log is left for Consul to handle.
-pub fn recovery_crash_blocker(context: &Context) -> Option<Failure> {
+/// unreadable log is left for Consul to handle, and a damaged one causes only a warning.
+pub async fn recovery_crash_blocker(context: &Context) -> Option<Failure> {
     let data = &context.data;
-    let would_crash =
-        peers_json::exists(data).ok()? && Replay::read(&data.path).ok()?.would_crash();
-    would_crash.then(|| {
+    if !peers_json::exists(data).ok()? {
+        return None;
+    }
+    let log = Replay::read(&data.path).ok()?;
+    if log.is_damaged {
+        let message = format!("this server {DAMAGED_LOG_PROBLEM}");
+        context.events.warn(Reason::RaftLogDamaged, &message).await;
+    }
+    log.would_crash().then(|| {
         let message = format!(
             "waiting until you remove raft/peers.json, because this server {CHUNKED_ENTRY_PROBLEM}. \
              {ELECTION_ADVICE}"
@@ -59,7 +67,8 @@ pub async fn archive_log_if_at_risk(context: &Context) -> Result<(), Failure> {
     let data = &context.data;
     if !peers_json::exists(data)?
         || peers_json::has_recovery_snapshot(data)?
-        || Replay::read(&data.path).is_ok_and(|log| log.has_droppable() == Some(false))
+        || Replay::read(&data.path)
+            .is_ok_and(|log| log.has_droppable() == Some(false) && !log.is_damaged)
     {
         return Ok(());
     }

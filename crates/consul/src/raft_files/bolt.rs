@@ -7,9 +7,8 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
-/// The magic number and format version in a bbolt meta page.
+/// The magic number of a bbolt meta page.
 pub const BOLT_MAGIC: u32 = 0xed0c_daed;
-pub const BOLT_VERSION: u32 = 2;
 /// The length of a bbolt page header, page element and bucket header, which are all equal.
 pub const BOLT_HEADER_LEN: usize = 16;
 /// bbolt's B+tree page types.
@@ -97,25 +96,42 @@ struct Database<'a> {
     visited_pages: BTreeSet<u64>,
 }
 
+/// The fields of a meta page that a reader needs.
+struct Meta {
+    page_size: u64,
+    root: u64,
+    transaction: u64,
+}
+
+impl Meta {
+    /// Reads the meta page at this offset. `None` if it is damaged.
+    fn read(file: &File, at: u64) -> Option<Self> {
+        let mut page = [0; 80];
+        file.read_exact_at(&mut page, at).ok()?;
+        let is_intact = read_le::<4>(&page, 16)? == u64::from(BOLT_MAGIC)
+            && read_le::<8>(&page, 72)? == meta_checksum(page.get(BOLT_HEADER_LEN..72)?);
+        is_intact.then_some(Self {
+            page_size: read_le::<4>(&page, 24)?,
+            root: read_le::<8>(&page, 32)?,
+            transaction: read_le::<8>(&page, 64)?,
+        })
+    }
+}
+
 impl<'a> Database<'a> {
-    /// Returns the database and its root page ID. bbolt alternates between two meta pages, and the
-    /// one with the higher transaction ID is current.
+    /// Returns the database and its root page ID. bbolt alternates between two meta pages, and uses
+    /// the intact one with the higher transaction ID.
     fn open(file: &'a File, start: u64) -> Option<(Self, u64)> {
-        // Returns the transaction ID, root page ID and page size.
-        let read_meta = |at: u64| {
-            let mut page = [0; 80];
-            file.read_exact_at(&mut page, start + at).ok()?;
-            read_le::<4>(&page, 16).filter(|magic| *magic == u64::from(BOLT_MAGIC))?;
-            Some([
-                read_le::<8>(&page, 64)?,
-                read_le::<8>(&page, 32)?,
-                read_le::<4>(&page, 24)?,
-            ])
+        let first = Meta::read(file, start);
+        let second = match &first {
+            Some(first) => Meta::read(file, start + first.page_size),
+            // Like bbolt, try each possible page size.
+            None => (10..=24).find_map(|power| Meta::read(file, start + (1 << power))),
         };
-        let first_meta @ [_, _, page_size] = read_meta(0)?;
-        // The arrays are compared by their first element, the transaction ID.
-        let [_, root, _] =
-            read_meta(page_size).map_or(first_meta, |second_meta| first_meta.max(second_meta));
+        let metas = first.into_iter().chain(second);
+        let Meta {
+            root, page_size, ..
+        } = metas.max_by_key(|meta| meta.transaction)?;
         let database = Self {
             file,
             start,

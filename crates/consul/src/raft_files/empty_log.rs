@@ -7,8 +7,9 @@
 //!
 //! Every version of Consul uses an existing `raft.db`, whichever log store its config selects.
 
-use super::bolt::{self, BOLT_HEADER_LEN, BOLT_MAGIC, BOLT_VERSION, LEAF_PAGE, LOG_BUCKET};
+use super::bolt::{self, BOLT_HEADER_LEN, BOLT_MAGIC, LEAF_PAGE, LOG_BUCKET};
 
+const BOLT_VERSION: u32 = 2;
 /// bbolt reads the page size from the file, so this need not be the system's.
 const PAGE_SIZE: u32 = 4096;
 /// The types of the pages outside the B+tree.

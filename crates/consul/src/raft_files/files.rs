@@ -72,6 +72,24 @@ impl Files {
         Ok(())
     }
 
+    /// Whether damage may hide entries from [`Self::read_log`]. A crash can tear the last batch of
+    /// a WAL, which was never acknowledged, so that does not count.
+    pub(super) fn is_log_damaged(&self) -> io::Result<bool> {
+        let name = Path::new(BOLT_DB);
+        if let Some(database) = self.0.get(name) {
+            let file = File::open(&database.file).map_err(in_file(name))?;
+            return Ok(bolt::read_log(&file, database.start, &mut |_| ()).is_none());
+        }
+        let mut segments = self.segments().peekable();
+        while let Some((name, segment)) = segments.next() {
+            let torn_batches = usize::from(segments.peek().is_none());
+            if unverified_batches(segment).map_err(in_file(name))? > torn_batches {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Returns the WAL's segment files. Their names start with the index of their first entry, so
     /// they are in log order.
     pub(super) fn segments(&self) -> impl Iterator<Item = (&PathBuf, &ByteRange)> {
@@ -103,6 +121,17 @@ impl Files {
                     .is_none_or(|extension| extension != "tmp")
             })
     }
+}
+
+/// Counts the batches of a WAL segment from the first damaged one on.
+fn unverified_batches(segment: &ByteRange) -> io::Result<usize> {
+    let verified_length = wal::verified_length(segment.open()?)?;
+    let rest = ByteRange {
+        file: segment.file.clone(),
+        start: segment.start + verified_length,
+        length: segment.length - verified_length,
+    };
+    wal::count_commits(rest.open()?)
 }
 
 /// Whether Consul reads the files in this subdirectory of `raft`. A mount point can also contain

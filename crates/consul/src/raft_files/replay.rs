@@ -12,6 +12,9 @@ use std::path::Path;
 /// text.
 pub const CHUNKED_ENTRY_PROBLEM: &str = "has a value of about 512 KiB or more in its log. Consul stored \
     it as a chunked log entry, and would crash on every start with peers.json";
+/// Explains the risk of recovering a damaged log. Messages put a server's name before this text.
+pub const DAMAGED_LOG_PROBLEM: &str = "has a damaged Raft log, so convene cannot rule out that Consul \
+    drops entries or crashes when it applies peers.json";
 /// The advice to print when `peers.json` recovery is not possible.
 pub const ELECTION_ADVICE: &str = "An election needs no peers.json, and keeps all data: \
     docs/recovery.md#an-election-instead";
@@ -44,6 +47,10 @@ pub struct Replay {
     pub last_droppable: Option<u64>,
     /// The total size of the snapshot and the later entries, in bytes.
     pub size: u64,
+    /// Whether the log is damaged, so that the other fields may miss entries that Consul can read.
+    /// Assume that a recovery drops entries then, but don't refuse it for that: no snapshot is sure
+    /// to remove the damage.
+    pub is_damaged: bool,
 }
 
 #[derive(Deserialize)]
@@ -108,6 +115,7 @@ impl Replay {
             last_chunk: chunk_indexes.pop().unwrap_or(0),
             last_droppable: has_entries.then_some(droppable_indexes.pop().unwrap_or(0)),
             size,
+            is_damaged: files.is_log_damaged()?,
         })
     }
 
@@ -116,7 +124,8 @@ impl Replay {
         self.last_chunk > self.snapshot
     }
 
-    /// Whether there are entries after the snapshot that recovery may drop. `None` if unknown.
+    /// Whether the readable entries after the snapshot include one that recovery may drop. `None`
+    /// if no entry is readable.
     pub fn has_droppable(&self) -> Option<bool> {
         Some(self.last_droppable? > self.snapshot)
     }

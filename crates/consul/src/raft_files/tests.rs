@@ -1,6 +1,7 @@
 //! Tests against synthetic logs and snapshots in Consul's on-disk formats.
 
 use super::*;
+use crc::{CRC_32_ISCSI, Crc};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use std::fs;
@@ -59,12 +60,15 @@ fn segment(log: &[TestEntry]) -> Vec<u8> {
 fn segment_from_payloads(payloads: impl Iterator<Item = Vec<u8>>) -> Vec<u8> {
     let mut bytes = 0x58eb_6b0d_u64.to_le_bytes().to_vec();
     bytes.resize(32, 0);
+    let mut batch_start = 0;
     for payload in payloads {
         bytes.extend([1, 0, 0, 0]);
         bytes.extend((payload.len() as u32).to_le_bytes());
         bytes.extend(payload);
         bytes.resize(bytes.len().next_multiple_of(8), 0);
-        bytes.extend([3, 0, 0, 0, 0xff, 0xff, 0xff, 0xff]);
+        let checksum = Crc::<u32>::new(&CRC_32_ISCSI).checksum(&bytes[batch_start..]);
+        bytes.extend([[3, 0, 0, 0], checksum.to_le_bytes()].concat());
+        batch_start = bytes.len();
     }
     bytes.extend([0; 64]);
     bytes
@@ -89,10 +93,12 @@ pub fn leaf(pairs: &[(Vec<u8>, Vec<u8>)]) -> Vec<u8> {
 
 /// Returns the first two pages of a bbolt database whose root is the third page.
 pub fn meta_pages() -> Vec<u8> {
-    let mut pages = vec![0; 2 * PAGE_SIZE];
-    pages[16..20].copy_from_slice(&0xed0c_daed_u32.to_le_bytes());
-    (pages[25], pages[32]) = ((PAGE_SIZE >> 8) as u8, 2);
-    pages
+    let mut page = vec![0; PAGE_SIZE];
+    page[16..20].copy_from_slice(&0xed0c_daed_u32.to_le_bytes());
+    (page[25], page[32]) = ((PAGE_SIZE >> 8) as u8, 2);
+    let checksum = bolt::meta_checksum(&page[16..72]);
+    page[72..80].copy_from_slice(&checksum.to_le_bytes());
+    page.repeat(2)
 }
 
 /// Encodes a log as a bbolt database.
@@ -312,5 +318,67 @@ fn only_complete_snapshots_and_segments_with_entries_are_leftovers() {
         let leftovers = Leftovers::read(create_volume(&files).path()).unwrap();
         let actual = leftovers.map(|it| (it.snapshot.map(|it| it.position.1), it.has_wal_entries));
         assert_eq!(actual, expected, "{case}");
+    }
+}
+
+fn replay_of(files: &[(&str, Vec<u8>)]) -> Replay {
+    Replay::read(create_volume(files).path()).unwrap()
+}
+
+#[test]
+fn either_meta_page_is_enough_to_read_a_database() {
+    let intact = database(&[(1, COMMAND, vec![22])]);
+    let expected = replay_of(&[("raft.db", intact.clone())]);
+    assert_eq!(
+        (expected.last_droppable, expected.is_damaged),
+        (Some(1), false)
+    );
+    for at in 0..80 {
+        for page in [0, PAGE_SIZE] {
+            let mut bytes = intact.clone();
+            bytes[page + at] ^= 1;
+            assert_eq!(replay_of(&[("raft.db", bytes)]), expected, "{}", page + at);
+        }
+    }
+}
+
+#[test]
+fn damaged_page_of_a_database_is_reported() {
+    for pages in [0..2, 2..3, 3..4] {
+        let mut bytes = database(&log_of("own", b""));
+        bytes[pages.start * PAGE_SIZE..pages.end * PAGE_SIZE].fill(0);
+        assert!(replay_of(&[("raft.db", bytes)]).is_damaged, "{pages:?}");
+    }
+}
+
+#[test]
+fn damage_to_a_wal_is_reported_unless_a_crash_can_have_torn_its_tail() {
+    const BATCH_LEN: usize = 24;
+    let intact = segment(&[1, 2, 3, 4].map(|index| (index, COMMAND, vec![KV_COMMAND])));
+    let (last_batch, end) = (32 + 3 * BATCH_LEN, 32 + 4 * BATCH_LEN);
+    let is_damaged = |bytes: Vec<u8>| replay_of(&[("wal/1.wal", bytes)]).is_damaged;
+    let flipped = |at: usize| {
+        let mut bytes = intact.clone();
+        bytes[at] ^= 0x10;
+        bytes
+    };
+    for at in 0..last_batch - BATCH_LEN {
+        // The three bytes after the type of a commit frame are unused.
+        let is_unused = at >= 32 && (17..20).contains(&((at - 32) % BATCH_LEN));
+        assert_eq!(is_damaged(flipped(at)), !is_unused, "flip at {at}");
+    }
+    for at in last_batch..=end {
+        let (mut without_end, mut without_start) = (intact.clone(), intact.clone());
+        without_end[at..].fill(0);
+        without_start[last_batch..at].fill(0);
+        assert!(
+            !is_damaged(without_end) && !is_damaged(without_start),
+            "torn at {at}"
+        );
+    }
+    // A segment is complete before the next one begins.
+    for (first, expected) in [(intact.clone(), false), (flipped(last_batch), true)] {
+        let files = [("wal/1.wal", first), ("wal/5.wal", vec![0; 512])];
+        assert_eq!(replay_of(&files).is_damaged, expected);
     }
 }

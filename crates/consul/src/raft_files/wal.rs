@@ -21,6 +21,7 @@ const INDEX_FRAME: u8 = 2;
 const COMMIT_FRAME: u8 = 3;
 const FRAME_HEADER_LEN: usize = 8;
 static CRC_32C: Crc<u32> = Crc::<u32>::new(&CRC_32_ISCSI);
+static ZEROS: [u8; 8192] = [0; 8192];
 
 /// The state that raft-wal keeps in `wal-meta.db`.
 #[derive(Deserialize)]
@@ -85,6 +86,50 @@ pub fn read_segment(file: impl Read, visit: &mut impl FnMut(LogEntry)) -> io::Re
 /// Whether a segment file starts with an entry.
 pub fn has_entries(file: impl Read) -> io::Result<bool> {
     Frames::open(file)?.map_or(Ok(false), |mut frames| frames.skip_to_entry())
+}
+
+/// Returns the length of the batches at the start of a segment file that match their checksums.
+pub fn verified_length(file: impl Read) -> io::Result<u64> {
+    let Some(mut frames) = Frames::open(file)? else {
+        return Ok(0);
+    };
+    let mut digest = CRC_32C.digest();
+    digest.update(&frames.bytes);
+    let (mut length, mut verified_length) = (frames.bytes.len(), 0);
+    while let Some(frame) = frames.next()? {
+        length += frames.bytes.len();
+        match frame {
+            Frame::Entry | Frame::Index => digest.update(&frames.bytes),
+            Frame::Commit { checksum } if digest.clone().finalize() == checksum => {
+                (digest, verified_length) = (CRC_32C.digest(), length);
+            }
+            Frame::Commit { .. } | Frame::Damaged => break,
+        }
+    }
+    Ok(verified_length as u64)
+}
+
+/// Counts what looks like a commit frame in a part of a segment file whose frames cannot be
+/// followed. The part must start where a frame does.
+pub fn count_commits(mut part: impl Read) -> io::Result<usize> {
+    let (mut count, mut block) = (0, Vec::new());
+    loop {
+        block.clear();
+        if part
+            .by_ref()
+            .take(ZEROS.len() as u64)
+            .read_to_end(&mut block)?
+            == 0
+        {
+            return Ok(count);
+        }
+        if block != ZEROS {
+            let words = block.chunks(FRAME_HEADER_LEN);
+            count += words
+                .filter(|word| word.starts_with(&[COMMIT_FRAME, 0, 0, 0]))
+                .count();
+        }
+    }
 }
 
 impl Segment {
@@ -238,7 +283,6 @@ impl<R: Read> Frames<R> {
 
 /// Whether the rest of a file contains only zeros. `None` if it is unreadable.
 fn has_only_zeros(mut file: impl BufRead) -> Option<bool> {
-    static ZEROS: [u8; 8192] = [0; 8192];
     loop {
         let buffer = file.fill_buf().ok()?;
         let length = buffer.len().min(ZEROS.len());

@@ -89,9 +89,10 @@ pub fn force_leader(situation: &Situation) -> RuleResult {
         .filter(|voter| situation.data_of_voter(voter) == ServerData::Present)
         .count();
     let (server, voter_count) = (chosen.name.clone(), voters.len());
+    let damage = replay::damage_warning(situation, chosen).unwrap_or_default();
     let reason = format!(
         "only {voters_with_data} of {voter_count} voters have their data, and {server} has the \
-         newest: make it the only member, so that the others can rejoin it{warning}"
+         newest: make it the only member, so that the others can rejoin it{warning}{damage}"
     );
     // The check and the preparation go first, so that they can fail before any data is fenced.
     steps.splice(..0, check_recovery(situation, chosen, &steps, &lost));

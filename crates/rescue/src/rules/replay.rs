@@ -12,7 +12,9 @@ use crate::action::{Action, Blocker, Loss, RescueStep};
 use crate::history::{ActionError, ActionErrorKind};
 use convene_consul::Version;
 use convene_consul::log::LogPattern;
-use convene_consul::raft_files::{CHUNKED_ENTRY_PROBLEM, ELECTION_ADVICE, Replay};
+use convene_consul::raft_files::{
+    CHUNKED_ENTRY_PROBLEM, DAMAGED_LOG_PROBLEM, ELECTION_ADVICE, Replay,
+};
 use convene_consul::recovery::{self, recovery_drops_entries};
 use convene_doctor::cluster::Server;
 
@@ -96,10 +98,14 @@ pub fn prepare(situation: &Situation, new_leader: &Server) -> ReplayPreparation 
     let extra_agents_obstacle = why_no_extra_agents(situation, new_leader, &log);
     // If the log has no entries that Consul would drop, the copy would only test the recovery. Skip
     // that test if it cannot run, or if the agent has taken a snapshot since the log was saved.
-    if log.has_droppable() == Some(false)
-        && (extra_agents_obstacle.is_some() || newer_snapshot_index.is_some())
-    {
-        return Ok((None, ReplayOutcome::Kept));
+    // Damage may hide such entries, but that suspicion must not block the rescue.
+    if log.has_droppable() == Some(false) {
+        if log.is_damaged && extra_agents_obstacle.is_some() {
+            return Ok((None, ReplayOutcome::Dropped));
+        }
+        if !log.is_damaged && (extra_agents_obstacle.is_some() || newer_snapshot_index.is_some()) {
+            return Ok((None, ReplayOutcome::Kept));
+        }
     }
     // Fall back to the running agent's snapshot, unless the agent has already taken one.
     if newer_snapshot_index.is_none()
@@ -121,6 +127,13 @@ pub fn prepare(situation: &Situation, new_leader: &Server) -> ReplayPreparation 
          entries"
     ));
     Ok((Some(step), ReplayOutcome::KeptInSnapshot))
+}
+
+/// Returns a sentence to append to the plan if the server's saved log is damaged.
+pub fn damage_warning(situation: &Situation, server: &Server) -> Option<String> {
+    let (log, _) = situation.history.logs.get(&server.name)?;
+    log.is_damaged
+        .then(|| format!(". {} {DAMAGED_LOG_PROBLEM}", server.name))
 }
 
 /// Whether preserving the entries requires a snapshot from a copy of the log. False if the Consul
@@ -203,8 +216,8 @@ fn agent_snapshot_step(
 }
 
 /// Explains how to get enough memory for a snapshot from a copy of the log. `None` if the restart
-/// would lose the data, if the disk has no room for the copy, or if the saved log is unreadable and
-/// may therefore hold a chunked entry.
+/// would lose the data, if the disk has no room for the copy, or if the saved log is unreadable or
+/// damaged, and may therefore hold a chunked entry.
 fn more_memory_advice(situation: &Situation, server: &Server) -> Option<String> {
     let is_persistent = server.keeps_data() && situation.view.objects.keeps_data();
     if !is_persistent || has_room_for_copy(server) == Some(false) {
@@ -212,7 +225,7 @@ fn more_memory_advice(situation: &Situation, server: &Server) -> Option<String> 
     }
     let disk = server.disk.get()?;
     let size = match situation.history.logs.get(&server.name) {
-        Some((log, _)) if log.last_droppable.is_none() => return None,
+        Some((log, _)) if log.last_droppable.is_none() || log.is_damaged => return None,
         Some((log, _)) => log.size,
         None => disk.raft_size?,
     };

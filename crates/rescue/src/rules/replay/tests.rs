@@ -3,7 +3,7 @@
 //! covers.
 
 use crate::fixtures::*;
-use convene_consul::raft_files::{ELECTION_ADVICE, Replay};
+use convene_consul::raft_files::{DAMAGED_LOG_PROBLEM, ELECTION_ADVICE, Replay};
 use convene_consul::recovery::memory::ContainerMemory;
 
 const LOW_MEMORY: Option<ContainerMemory> = Some(ContainerMemory {
@@ -24,6 +24,7 @@ fn rescue_after_save(view: &View, last_chunk_index: u64) -> TestRescue {
         last_chunk: last_chunk_index,
         last_droppable: Some(90),
         size: MB,
+        is_damaged: false,
     };
     rescue
         .succeeded(save(&[0]))
@@ -97,6 +98,32 @@ fn starts_no_extra_agent_when_memory_is_short() {
     }
 }
 
+#[test]
+fn damaged_log_may_drop_entries_but_never_blocks() {
+    let forced = || force_leader(0, &[1, 2]);
+    let (kept, dropped) = (
+        Loss::Writes(names(&[1, 2])),
+        Loss::WritesAndIntentions(names(&[1, 2])),
+    );
+    #[rustfmt::skip]
+    let cases = [
+        (false, None, (forced(), kept.clone())),
+        (false, LOW_MEMORY, (forced(), kept)),
+        (true, None, (snapshot_from_log_copy(), Loss::Nothing)),
+        (true, LOW_MEMORY, (forced(), dropped)),
+    ];
+    for (is_damaged, memory, expected) in cases {
+        let mut rescue = rescue_after_save(&with_consul_1_22(two_disks_lost()), 0);
+        // The agent's snapshot covers all readable entries.
+        disk(&mut rescue.view, 0).snapshot_index = Some(90);
+        disk(&mut rescue.view, 0).memory = memory;
+        rescue.history.logs.get_mut(&name(0)).unwrap().0.is_damaged = is_damaged;
+        assert_eq!(rescue.next_step(), Ok(expected));
+        let plan = format!("{:?}", rescue.plan());
+        assert_eq!(plan.contains(DAMAGED_LOG_PROBLEM), is_damaged);
+    }
+}
+
 fn low_on_memory() -> View {
     changed(with_consul_1_22(two_disks_lost()), |view| {
         (disk(view, 0).memory, disk(view, 0).raft_size) = (LOW_MEMORY, Some(300 * MB));
@@ -126,10 +153,11 @@ fn more_memory_is_suggested_only_if_a_restart_is_safe_and_helps() {
         &mut rescue.history.logs.get_mut(&name(0)).unwrap().0
     }
     type Change = fn(&mut TestRescue);
-    let cases: [(Change, bool); 6] = [
+    let cases: [(Change, bool); 7] = [
         (|_| (), true),
         (|rescue| saved_log(rescue).last_chunk = 95, false),
         (|rescue| saved_log(rescue).last_droppable = None, false),
+        (|rescue| saved_log(rescue).is_damaged = true, false),
         (
             |rescue| rescue.view.servers[0].storage = Storage::Pod,
             false,
