@@ -20,13 +20,19 @@ impl TestNamespace {
         self.wait_for_findings("doctor to report no findings", token, <[Value]>::is_empty);
     }
 
+    /// Waits until `doctor` reports `reason`, and returns all of its findings.
+    #[track_caller]
+    pub fn wait_for_finding(&self, reason: &str, token: &str) -> Vec<Value> {
+        self.wait_for_findings(reason, token, |findings| {
+            findings.iter().any(|it| it["reason"] == reason)
+        })
+    }
+
     /// Waits until `doctor` reports `reason`, and runs its fix as printed. Then waits until that
     /// finding is gone, and no new one is left.
     #[track_caller]
     pub fn follow_fix(&self, reason: &str, token: &str) {
-        let before = self.wait_for_findings(reason, token, |findings| {
-            findings.iter().any(|it| it["reason"] == reason)
-        });
+        let before = self.wait_for_finding(reason, token);
         let (fixed, others): (Vec<_>, Vec<_>) =
             before.iter().partition(|it| it["reason"] == reason);
         let fix = fixed[0]["fix"].as_str().unwrap();

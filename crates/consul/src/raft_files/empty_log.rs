@@ -5,7 +5,7 @@
 //! every new one, and delete the new ones, while it still compacts the log. At the next restart
 //! after that, Consul crashes with "log not found", and all writes since the old snapshot are lost.
 //!
-//! Every version of Consul uses an existing `raft.db`, whichever log store its config selects.
+//! Consul uses an existing `raft.db`, whichever log store its config selects.
 
 use super::bolt::{self, BOLT_HEADER_LEN, BOLT_MAGIC, LEAF_PAGE, LOG_BUCKET};
 

@@ -115,12 +115,10 @@ pub fn count_commits(mut part: impl Read) -> io::Result<usize> {
     let (mut count, mut block) = (0, Vec::new());
     loop {
         block.clear();
-        if part
-            .by_ref()
+        part.by_ref()
             .take(ZEROS.len() as u64)
-            .read_to_end(&mut block)?
-            == 0
-        {
+            .read_to_end(&mut block)?;
+        if block.is_empty() {
             return Ok(count);
         }
         if block != ZEROS {

@@ -180,6 +180,7 @@ fn start_now_keeps_the_leftovers_unless_they_are_stale_or_a_cluster_runs() {
 fn only_a_voting_server_reuses_the_node_id_in_its_snapshot() {
     for (rule, node_id, is_reused) in [
         (Rule::Vote, "id-2", true),
+        (Rule::StartNow, "id-2", true),
         (Rule::Vote, "damaged", false),
         (Rule::Join, "id-2", false),
     ] {
