@@ -183,8 +183,7 @@ impl DataDir {
     }
 
     pub fn state_file(&self) -> Result<StateFile, Error> {
-        let content = if_exists(fs::read(self.path.join(STATE)));
-        let Some(content) = content.map_err(self.error("read", STATE))? else {
+        let Some(content) = self.read_bytes(STATE)? else {
             return Ok(StateFile::Missing);
         };
         Ok(PersistedState::parse(&content)
@@ -212,10 +211,7 @@ impl DataDir {
     /// `None` if the file is missing or blank. A power loss can leave it filled with zero bytes.
     /// Bytes that are not UTF-8 yield an invalid ID, and no error.
     pub fn node_id(&self) -> Result<Option<String>, Error> {
-        let content = if_exists(fs::read(self.path.join(NODE_ID)));
-        let content = content
-            .map_err(self.error("read", NODE_ID))?
-            .unwrap_or_default();
+        let content = self.read_bytes(NODE_ID)?.unwrap_or_default();
         let id = String::from_utf8_lossy(&content)
             .trim_matches('\0')
             .trim()
@@ -454,12 +450,26 @@ impl DataDir {
         if let Some((directory, _)) = name.rsplit_once('/') {
             self.create_directory(directory)?;
         }
+        self.replace(name, text.as_bytes(), |file, _| {
+            self.inherit_permissions(file);
+            Ok(())
+        })
+    }
+
+    /// Atomically creates or replaces a file in an existing directory. `set_access` gets the file
+    /// and that directory before any content is written.
+    fn replace(
+        &self,
+        name: &str,
+        content: &[u8],
+        set_access: impl FnOnce(&File, &File) -> io::Result<()>,
+    ) -> Result<(), Error> {
         let temporary_name = format!("{name}.new");
         let write = || {
             let (entry, temporary) = (self.resolve(name)?, self.resolve(&temporary_name)?);
             let mut file = temporary.create()?;
-            self.inherit_permissions(&file);
-            file.write_all(text.as_bytes())?;
+            set_access(&file, &entry.directory)?;
+            file.write_all(content)?;
             file.sync_all()?;
             temporary.rename(&entry)?;
             entry.directory.sync_all()
@@ -487,6 +497,11 @@ impl DataDir {
     /// Reads a file below the data directory. Returns `None` if the file does not exist.
     pub fn read(&self, name: &str) -> Result<Option<String>, Error> {
         if_exists(fs::read_to_string(self.path.join(name))).map_err(self.error("read", name))
+    }
+
+    /// Like [`Self::read`], for a file that may not be UTF-8.
+    fn read_bytes(&self, name: &str) -> Result<Option<Vec<u8>>, Error> {
+        if_exists(fs::read(self.path.join(name))).map_err(self.error("read", name))
     }
 
     /// Creates a directory below the data directory, including its parents.
