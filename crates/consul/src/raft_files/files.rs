@@ -57,11 +57,8 @@ impl Files {
     /// Calls `visit` for each entry in the log store that Consul would use.
     pub(super) fn read_log(&self, visit: &mut impl FnMut(log::LogEntry)) -> io::Result<()> {
         // If `raft.db` exists, Consul ignores the WAL regardless of its config (Consul 1.22.6).
-        let name = Path::new(BOLT_DB);
-        if let Some(database) = self.0.get(name) {
-            let file = File::open(&database.file).map_err(in_file(name))?;
-            bolt::read_log(&file, database.start, visit);
-            return Ok(());
+        if let Some(database) = self.0.get(Path::new(BOLT_DB)) {
+            return read_database(database, visit).map(drop);
         }
         for (name, segment) in self.segments() {
             segment
@@ -72,22 +69,25 @@ impl Files {
         Ok(())
     }
 
-    /// Whether damage may hide entries from [`Self::read_log`]. A crash can tear the last batch of
-    /// a WAL, which was never acknowledged, so that does not count.
-    pub(super) fn is_log_damaged(&self) -> io::Result<bool> {
-        let name = Path::new(BOLT_DB);
-        if let Some(database) = self.0.get(name) {
-            let file = File::open(&database.file).map_err(in_file(name))?;
-            return Ok(bolt::read_log(&file, database.start, &mut |_| ()).is_none());
+    /// Like [`Self::read_log`], but returns false if damage may have hidden entries. That costs a
+    /// second pass over a WAL. A crash can tear its last batch, which was never acknowledged, so
+    /// that is not damage.
+    pub(super) fn read_and_verify_log(
+        &self,
+        visit: &mut impl FnMut(log::LogEntry),
+    ) -> io::Result<bool> {
+        if let Some(database) = self.0.get(Path::new(BOLT_DB)) {
+            return read_database(database, visit);
         }
+        self.read_log(visit)?;
         let mut segments = self.segments().peekable();
         while let Some((name, segment)) = segments.next() {
             let torn_batches = usize::from(segments.peek().is_none());
             if unverified_batches(segment).map_err(in_file(name))? > torn_batches {
-                return Ok(true);
+                return Ok(false);
             }
         }
-        Ok(false)
+        Ok(true)
     }
 
     /// Returns the WAL's segment files. Their names start with the index of their first entry, so
@@ -121,6 +121,12 @@ impl Files {
                     .is_none_or(|extension| extension != "tmp")
             })
     }
+}
+
+/// Calls `visit` for each readable entry in `raft.db`, and returns whether all were readable.
+fn read_database(database: &ByteRange, visit: &mut impl FnMut(log::LogEntry)) -> io::Result<bool> {
+    let file = File::open(&database.file).map_err(in_file(BOLT_DB))?;
+    Ok(bolt::read_log(&file, database.start, visit).is_some())
 }
 
 /// Counts the batches of a WAL segment from the first damaged one on.

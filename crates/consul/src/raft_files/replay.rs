@@ -93,7 +93,7 @@ impl Replay {
             .map_or((0, 0), |(_, meta)| (meta.index, meta.size));
         let (mut chunk_indexes, mut droppable_indexes, mut has_entries) =
             (Vec::new(), Vec::new(), false);
-        files.read_log(&mut |entry| {
+        let is_intact = files.read_and_verify_log(&mut |entry| {
             has_entries = true;
             // A new leader may truncate the log, so an entry supersedes those at or after its
             // index. Discard their indexes.
@@ -115,7 +115,7 @@ impl Replay {
             last_chunk: chunk_indexes.pop().unwrap_or(0),
             last_droppable: has_entries.then_some(droppable_indexes.pop().unwrap_or(0)),
             size,
-            is_damaged: files.is_log_damaged()?,
+            is_damaged: !is_intact,
         })
     }
 
