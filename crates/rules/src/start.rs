@@ -479,13 +479,14 @@ pub fn inherits_vote(facts: &StartFacts<'_>) -> bool {
 
 /// Returns the node ID that an empty server inherits from its predecessor when there is no marker
 /// to record it. With that ID, the server is a voter immediately.
-pub fn inherited_node_id(
-    start: StartPlan,
-    discovery: &Discovery,
-    node_name: &str,
-) -> Option<String> {
+pub fn inherited_node_id(start: StartPlan, facts: &StartFacts<'_>) -> Option<String> {
     match start.rule {
-        Rule::Vote | Rule::StartNow => discovery.listed_id(node_name).cloned(),
+        Rule::Vote | Rule::StartNow => {
+            let listed_by_peers = facts.discovery.listed_id(facts.node_name);
+            listed_by_peers
+                .or_else(|| missing_log::node_id_in_snapshot(facts))
+                .cloned()
+        }
         _ => None,
     }
 }

@@ -8,7 +8,6 @@ use crate::settings::Config;
 use crate::volume::{DataDir, NODE_ID};
 use convene_report::{Failure, Reason};
 use convene_rules::cluster::ledger::{NodeIdSource, VolumeRecord};
-use convene_rules::start::missing_log::listed_node_id;
 use convene_rules::start::node_id::{Damage, NodeIdFile, NodeIdSetting, warning};
 use convene_rules::start::{Decision, StartFacts, StartPlan, decide, inherited_node_id};
 use tracing::warn;
@@ -46,8 +45,7 @@ pub(super) fn source(config: &Config, start: StartPlan, facts: &StartFacts<'_>) 
     } else {
         NodeIdSource::Chosen {
             new: new_id(),
-            inherited: inherited_node_id(start, &facts.discovery, facts.node_name)
-                .or_else(|| listed_node_id(facts, start)),
+            inherited: inherited_node_id(start, facts),
         }
     }
 }

@@ -54,14 +54,12 @@ pub fn kept_leftovers<'a>(facts: &'a StartFacts<'_>, start: StartPlan) -> Option
     facts.leftovers.as_ref().filter(|_| are_kept)
 }
 
-/// Returns the node ID on the volume, if the server may take its predecessor's vote and its
-/// snapshot lists that ID. Under a new ID, it would be a voter only a minute later, and could not
-/// vote at a new address.
-pub fn listed_node_id(facts: &StartFacts<'_>, start: StartPlan) -> Option<String> {
+/// Returns the node ID on the volume, if the snapshot lists it. Peers that have just started cannot
+/// report this server's ID, because they don't know its name yet.
+pub(super) fn node_id_in_snapshot<'a>(facts: &'a StartFacts<'_>) -> Option<&'a String> {
     let peers = &facts.leftovers.as_ref()?.snapshot.as_ref()?.peers;
     let id = facts.volume.node_id.as_ref()?;
-    let may_vote = matches!(start.rule, Rule::Vote | Rule::StartNow);
-    (may_vote && peers.iter().any(|peer| peer.id == *id)).then(|| id.clone())
+    peers.iter().any(|peer| peer.id == *id).then_some(id)
 }
 
 /// Whether the cluster has one server, and nothing shows that it had more after the snapshot.

@@ -1,7 +1,7 @@
 //! Tests for a server that has lost its Raft log, but not all of its data.
 
 use super::*;
-use crate::start::missing_log::{kept_leftovers, listed_node_id};
+use crate::start::missing_log::kept_leftovers;
 use convene_consul::RaftPeer;
 use convene_consul::raft_files::LeftoverSnapshot;
 
@@ -188,7 +188,7 @@ fn only_a_voting_server_reuses_the_node_id_in_its_snapshot() {
             node_id: Some(node_id),
             ..one_of_three()
         };
-        let id = scenario.with_facts(|facts| listed_node_id(facts, rule.start()));
+        let id = scenario.with_facts(|facts| inherited_node_id(rule.start(), facts));
         assert_eq!(id.as_deref(), is_reused.then_some(node_id), "{rule:?}");
     }
 }

@@ -149,7 +149,11 @@ fn only_a_server_that_votes_inherits_a_node_id() {
         ..Discovery::default()
     };
     for (rule, expected) in [(Rule::Vote, Some("id-2")), (Rule::Join, None)] {
-        let inherited = inherited_node_id(rule.start(), &discovery, THIS_SERVER);
+        let scenario = StartScenario {
+            peers: discovery.peers.clone(),
+            ..StartScenario::default()
+        };
+        let inherited = scenario.with_facts(|facts| inherited_node_id(rule.start(), facts));
         assert_eq!(inherited.as_deref(), expected);
     }
 }

@@ -67,21 +67,21 @@ impl PodWorld {
     }
 
     fn decide(&self, server: usize, discovery: &Discovery, waited: u64) -> Decision {
-        let (name, volume) = (name(server), self.volume(server));
         decide(&StartFacts {
+            waited: Duration::from_secs(waited),
+            ..self.facts(&name(server), server, discovery)
+        })
+    }
+
+    fn facts<'a>(&self, name: &'a str, server: usize, discovery: &Discovery) -> StartFacts<'a> {
+        let (address, volume) = (self.pods[server].address, self.volume(server));
+        StartFacts {
             identity: Identity {
                 namespace: Some("default"),
                 ..Identity::default()
             },
-            waited: Duration::from_secs(waited),
-            ..start_facts(
-                &name,
-                self.pods[server].address,
-                self.size(),
-                volume,
-                discovery.clone(),
-            )
-        })
+            ..start_facts(name, address, self.size(), volume, discovery.clone())
+        }
     }
 
     fn start(&mut self, server: usize, start: StartPlan, discovery: &Discovery) {
@@ -91,7 +91,7 @@ impl PodWorld {
             marker: MarkerStatus::Unused,
             volume: self.volume(server),
         };
-        let inherited = inherited_node_id(start, discovery, &name(server));
+        let inherited = inherited_node_id(start, &self.facts(&name(server), server, discovery));
         ledger.start(&agent_start(start, String::new(), inherited, String::new()));
         let address = self.pods[server].address;
         let is_listed = self
