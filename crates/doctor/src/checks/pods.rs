@@ -390,28 +390,22 @@ fn data_on_stopped_servers(view: &View) -> Option<(String, String)> {
 }
 
 pub fn raft_log_missing(view: &View) -> Option<Finding> {
-    let reason = Reason::RaftLogMissing;
     Finding::per_server(view, "pod", |server| {
-        if !server.is_waiting_for(reason) {
-            return None;
-        }
-        let mut events = server.warning_events.items_or_empty().iter();
-        let event = events.rfind(|event| event.reason == Some(reason.to_string()))?;
+        let message = server.wait_message(Reason::RaftLogMissing)?;
         let fix = "start any server that still has its log. If none has, follow \
                    docs/runbook.md#the-raft-log-is-missing";
-        Some((event.message.clone().unwrap_or_default(), fix.to_owned()))
+        Some((message.to_owned(), fix.to_owned()))
     })
 }
 
 pub fn marker_refused(view: &View) -> Option<Finding> {
-    let reason = Reason::ClusterMarkerRefused;
-    let mut servers = view.servers.iter();
-    let server = servers.find(|server| server.is_waiting_for(reason))?;
-    let mut events = server.warning_events.items_or_empty().iter();
-    let event = events.rfind(|event| event.reason == Some(reason.to_string()))?;
+    let message = view
+        .servers
+        .iter()
+        .find_map(|server| server.wait_message(Reason::ClusterMarkerRefused))?;
     Some(Finding::new(
         format!("configmap/{}", marker_name(&view.name)),
-        event.message.clone().unwrap_or_default(),
+        message,
         "change the quota, policy or Role named in the message. The servers then start \
          automatically",
     ))

@@ -134,14 +134,19 @@ impl Server {
 
     /// Whether convene is delaying the agent's start for `reason`, according to its latest Event.
     pub fn is_waiting_for(&self, reason: Reason) -> bool {
-        let last_convene_event = self.warning_events.items_or_empty().iter().rfind(|event| {
+        self.wait_message(reason).is_some()
+    }
+
+    /// Returns the message of that Event, if the server [is waiting](Self::is_waiting_for).
+    pub fn wait_message(&self, reason: Reason) -> Option<&str> {
+        let event = self.warning_events.items_or_empty().iter().rfind(|event| {
             event
                 .source
                 .iter()
                 .any(|source| source.component.as_deref() == Some("convene"))
-        });
-        self.agent.get().is_none()
-            && last_convene_event.is_some_and(|event| event.reason == Some(reason.to_string()))
+        })?;
+        let is_waiting = self.agent.get().is_none() && event.reason == Some(reason.to_string());
+        is_waiting.then(|| event.message.as_deref().unwrap_or_default())
     }
 }
 
