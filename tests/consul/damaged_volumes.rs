@@ -1,10 +1,10 @@
 //! Gives `convene init` real volumes in which files were deleted, emptied or truncated. It must
 //! delete no Raft data, and never let a server bootstrap after it has moved such data aside.
 
-use reqwest::Method;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use support::backup::Backup;
 use support::command::consul_binary;
 use support::fake_agent::{SINGLE_SERVER, agent, fake, write_file};
 use support::server::LocalServer;
@@ -46,10 +46,7 @@ fn real_volume(store: &str, snapshots: usize) -> Volume {
     server.until_logged("Ready");
     for _ in 0..snapshots {
         server.put("before", "x");
-        server.until("a snapshot", || {
-            let (status, _) = server.agent().send(Method::GET, "/v1/snapshot", "")?;
-            (status == 200).then_some(())
-        });
+        Backup::save(&server);
     }
     // These fill a WAL segment.
     for _ in 0..3 {
@@ -106,7 +103,7 @@ fn is_segment(name: &Path) -> bool {
     name.starts_with("raft/wal") && name.extension().is_some_and(|it| it == "wal")
 }
 
-/// Runs `convene init` to its end, with `start-now` if it waits. Returns whether it waited.
+/// Starts `convene init`, and creates `start-now` if it waits. Returns whether it waited.
 fn prepare(server: &mut LocalServer, before: &Volume) -> bool {
     let command = agent(server);
     spawn_init(server, &SINGLE_SERVER, &command);

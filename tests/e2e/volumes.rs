@@ -74,13 +74,7 @@ fn wiped_disks_on_existing_pvcs_do_not_bootstrap_automatically() {
 fn servers_that_lost_their_logs_continue_with_a_snapshot() {
     let (servers, before) = TestNamespace::with_running_cluster(&[]);
     let state = servers.store_whole_state(Acls::Off);
-    for server in &before {
-        let agent = servers.agent(server.ip);
-        agent.catch_up();
-        servers.wait_for("a snapshot", || {
-            agent.status("/v1/snapshot?stale") == Some(200)
-        });
-    }
+    servers.take_raft_snapshots();
     for server in &before {
         let delete_log = "busybox rm -rf /consul/data/raft/raft.db /consul/data/raft/wal";
         servers.retry("no log", || servers.exec(&server.name, delete_log));

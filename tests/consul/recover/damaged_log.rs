@@ -2,9 +2,9 @@
 
 use super::write_peers_json;
 use convene_consul::raft_files::Replay;
-use reqwest::Method;
 use std::fs;
 use std::os::unix::fs::FileExt;
+use support::backup::Backup;
 use support::command::consul_binary;
 use support::fake_agent::SINGLE_SERVER;
 use support::server::LocalServer;
@@ -51,10 +51,7 @@ fn damaged_old_segment_causes_warnings_but_blocks_no_recovery() {
     for _ in 0..3 {
         server.put("large", &"x".repeat(400_000));
     }
-    server.until("a snapshot", || {
-        let (status, _) = server.agent().send(Method::GET, "/v1/snapshot", "")?;
-        (status == 200).then_some(())
-    });
+    Backup::save(&server);
     server.put("later", "x");
     server.kill();
     assert!(!Replay::read(&server.data).unwrap().is_damaged);

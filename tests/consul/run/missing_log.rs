@@ -1,8 +1,9 @@
 //! Tests real servers whose Raft log was deleted, but which still have their snapshots.
 
-use reqwest::Method;
+use super::pods::node_id;
 use std::fs;
 use std::path::Path;
+use support::backup::Backup;
 use support::command::consul_binary;
 use support::fake_agent::{SINGLE_SERVER, write_file};
 use support::kubernetes::Kubernetes;
@@ -14,16 +15,6 @@ const BOLT_DB: &str = r#"-hcl=raft_logstore { backend = "boltdb" }"#;
 const WAL: &str = r#"-hcl=raft_logstore { backend = "wal" }"#;
 /// Makes each snapshot compact the log, as 10,000 writes would.
 const SHORT_LOG: &str = "-hcl=raft_trailing_logs = 1";
-
-/// Makes this server snapshot its own state. Consul may take the snapshot and fail to send it.
-fn try_snapshot(server: &LocalServer) -> bool {
-    let response = server.agent().send(Method::GET, "/v1/snapshot?stale", "");
-    response.is_some_and(|(status, _)| status == 200)
-}
-
-fn take_snapshot(server: &LocalServer) {
-    server.until("a snapshot", || try_snapshot(server).then_some(()));
-}
 
 /// Kills a server, and deletes its log as public advice suggests.
 fn delete_log(server: &mut LocalServer) {
@@ -41,19 +32,15 @@ fn snapshots(server: &LocalServer) -> Vec<String> {
     names
 }
 
-fn node_id(server: &LocalServer) -> String {
-    fs::read_to_string(server.data.join("node-id")).unwrap()
-}
-
 /// Deletes the log of a single server and starts it again. The server then stores the KV entry
 /// `later`, compacts its log and restarts.
-fn restart_twice_without_the_log(server: &mut LocalServer, start: impl Fn(&mut LocalServer)) {
+fn delete_log_then_compact_and_restart(server: &mut LocalServer, start: impl Fn(&mut LocalServer)) {
     // Each start raises Raft's term.
     for key in ["first", "second"] {
         server.kill();
         start(server);
         server.put(key, "x");
-        take_snapshot(server);
+        Backup::save(server);
     }
     delete_log(server);
     start(server);
@@ -61,7 +48,8 @@ fn restart_twice_without_the_log(server: &mut LocalServer, start: impl Fn(&mut L
     for _ in 0..3 {
         server.put("later", "x");
     }
-    try_snapshot(server);
+    // Plain Consul compacts its log, but fails the request, because it deletes the new snapshot.
+    server.agent().status("/v1/snapshot?stale");
     server.kill();
     start(server);
 }
@@ -72,7 +60,7 @@ fn restart_twice_without_the_log(server: &mut LocalServer, start: impl Fn(&mut L
 fn plain_consul_starts_on_its_snapshot_but_cannot_restart() {
     let consul = consul_binary();
     let mut server = LocalServer::new("consul-server-0");
-    restart_twice_without_the_log(&mut server, |server| {
+    delete_log_then_compact_and_restart(&mut server, |server| {
         server.run_plain(&consul, &["-server", "-bootstrap", SHORT_LOG]);
     });
     assert_ne!(server.wait_for_exit(), 0);
@@ -81,7 +69,7 @@ fn plain_consul_starts_on_its_snapshot_but_cannot_restart() {
 
 fn assert_single_server_survives(server: &mut LocalServer, options: &[&str], store: &str) {
     let consul = consul_binary();
-    restart_twice_without_the_log(server, |server| {
+    delete_log_then_compact_and_restart(server, |server| {
         let command = server.consul(&consul, &["-server", SHORT_LOG, store]);
         server.run(options, &command);
         server.until_logged("Ready");
@@ -138,9 +126,11 @@ impl Outage {
         }
         until_all_ready(&servers);
         put_on_all(&servers, "older", "x");
-        servers.iter().for_each(take_snapshot);
+        for server in &servers {
+            Backup::save(server);
+        }
         servers[2].put("newest", "x");
-        take_snapshot(&servers[2]);
+        Backup::save(&servers[2]);
         servers.iter_mut().for_each(delete_log);
         for server in &mut servers {
             let before = snapshots(server);
@@ -157,9 +147,7 @@ impl Outage {
     fn continue_with_the_newest_snapshot(self) {
         let newest = &self.servers[2];
         let ids = self.servers.each_ref().map(node_id);
-        let indexes = snapshots(newest).into_iter();
-        let indexes = indexes.map(|name| name.split('-').nth(1).unwrap().parse::<u64>().unwrap());
-        let index = indexes.max().unwrap().to_string();
+        let index = Backup::newest(newest).meta["Index"].to_string();
         assert_ne!(newest.count_mentioning("RaftLogMissing", &index), 0);
         write_file(newest, "convene/start-now", "");
         until_all_ready(&self.servers);
