@@ -107,8 +107,8 @@ reasons! {
     /// server with that setting. [Replace one disk at a
     /// time](../runbook.md#a-disk-or-node-is-permanently-lost) instead, starting with this one.
     RaftLogIgnored => Success,
-    /// convene cannot read all of this server's Raft log, so a `peers.json` recovery may drop entries
-    /// or crash. To do: After the recovery, [check your
+    /// convene cannot read all of this server's Raft log, so a `peers.json` recovery may drop
+    /// entries or crash. To do: After the recovery, [check your
     /// intentions](../recovery.md#intentions-are-missing-after-a-recovery). If Consul crashes,
     /// [recover by election](../recovery.md#recover-by-election).
     RaftLogDamaged => Success,
@@ -177,9 +177,9 @@ reasons! {
     /// not bootstrap a new one. To do: Start a server that has the cluster's data. If all data is
     /// permanently lost, see [no volume has data](../runbook.md#no-volume-has-data).
     ClusterMarkerExists => TryAgain,
-    /// The volume has no Raft log, but still has a snapshot or WAL segments, so this server does not
-    /// bootstrap a new cluster over them. To do: Start a server that has its log. If none has, see
-    /// [the Raft log is missing](../runbook.md#the-raft-log-is-missing).
+    /// The volume has no Raft log, but still has a snapshot or WAL segments, so this server does
+    /// not bootstrap a new cluster over them. To do: Start a server that has its log. If none has,
+    /// see [the Raft log is missing](../runbook.md#the-raft-log-is-missing).
     RaftLogMissing => TryAgain,
     /// convene cannot read or write the cluster marker, the ConfigMap that records whether a
     /// cluster exists. To do: Restore access to the Kubernetes API, or apply the Role in
@@ -449,8 +449,8 @@ reasons! {
     /// Pod stops. To do: Nothing if the other servers are ready, because this server then rejoins
     /// with an empty volume. Otherwise retain the volume with the command in the message.
     ClaimTerminating => NeedsOperator,
-    /// The cluster continues without the writes that only lost data had. Either so many servers have
-    /// lost their data that convene lets empty servers vote, or a server [without a Raft
+    /// Acknowledged writes may be lost. Either so many servers have lost their data that convene
+    /// lets empty servers vote, or a server [without a Raft
     /// log](../runbook.md#the-raft-log-is-missing) starts on its snapshot. To do: Check whether
     /// your applications are missing writes.
     DataLost => NeedsOperator,

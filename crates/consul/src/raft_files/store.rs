@@ -23,8 +23,8 @@ pub enum StoreKind {
 
 impl StoreKind {
     /// Returns the store that holds the log in `data_dir`, if there is one. If `raft.db` exists,
-    /// Consul ignores the WAL regardless of its config (Consul 1.22.6). A database of zero bytes has
-    /// neither entries nor votes, so it is no log.
+    /// Consul ignores the WAL regardless of its config (Consul 1.22.6). A database of zero bytes
+    /// has neither entries nor votes, so it is no log.
     pub fn of(data_dir: &Path) -> io::Result<Option<Self>> {
         for kind in [Self::BoltDb, Self::Wal] {
             let metadata = if_exists(data_dir.join(kind.database()).metadata());
