@@ -146,12 +146,7 @@ pub async fn recover(
     };
     let cluster_id = new_id();
     let record_recovery = record_from_marker(context, marker, |ledger| {
-        ledger.recover(
-            &cluster_id,
-            &this_server.node_id,
-            &this_server.raft_peers,
-            this_server.is_running,
-        )
+        ledger.recover(&cluster_id, &this_server.node_id, &this_server.raft_peers)
     });
     snapshot.install_with(record_recovery).await??;
     print(

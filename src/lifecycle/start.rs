@@ -306,11 +306,10 @@ async fn wait_for_address(context: &Context) -> Result<Advertised, Failure> {
 }
 
 /// Records whether this empty server's data is permanently lost, and returns the updated marker.
-/// Returns `None` if no cluster has formed or if recording fails, which is safe, because the marker
-/// then still treats the data as recoverable.
+/// Returns `None` without a marker or if recording fails, which is safe, because the marker then
+/// still treats the data as recoverable.
 async fn record_own_loss(context: &Context, marker: &MarkerStatus) -> Option<MarkerStatus> {
-    let formed_marker = marker.marker().filter(|marker| marker.formed)?;
-    let deleted_pvc_uid = deleted_claim(context, formed_marker, context.config.pod_name())
+    let deleted_pvc_uid = deleted_claim(context, marker.marker()?, context.config.pod_name())
         .await
         .ok()?;
     record_from_marker(context, marker.clone(), |ledger| {

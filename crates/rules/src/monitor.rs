@@ -341,11 +341,7 @@ pub fn starved_follower(state: &MonitorState) -> Option<SocketAddr> {
     let term = cluster.term()?;
     let would_survive_restart =
         disk.space() != DiskSpace::Full && disk.view().current_fsync_wait < SLOW_FSYNC;
-    if disk.peers().is_empty()
-        || !cluster.is_leader()
-        || !would_survive_restart
-        || !state.may_restart()
-    {
+    if !cluster.is_leader() || !would_survive_restart || !state.may_restart() {
         return None;
     }
     let starved_voters = voters_with_working_disk(state, |peer| {

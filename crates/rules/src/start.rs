@@ -337,9 +337,10 @@ fn wait_for_data(facts: &StartFacts<'_>) -> Decision {
     }
 }
 
-/// Waits for an unreadable marker, unless it is certain that no cluster exists.
+/// Waits for an unreadable marker, unless it is certain that no cluster exists. That takes longer
+/// than a server with data waits.
 fn with_unreadable_marker(facts: &StartFacts<'_>, reason: &str) -> Decision {
-    if !facts.volume.has_data && are_all_servers_empty(facts) {
+    if are_all_servers_empty(facts) {
         let bootstrap_expect = if must_defer_to_first_pod(facts) {
             None
         } else {
@@ -410,9 +411,8 @@ pub fn start_now(facts: &StartFacts<'_>, blocker: &Failure) -> Option<StartPlan>
         blocker.reason.can_be_overridden()
     };
     let start = Rule::StartNow.start();
-    let is_safe = facts.state_file_error.is_none()
-        && node_id::refusal(facts, start).is_none()
-        && !would_lead_second_cluster(facts, start);
+    let is_safe =
+        node_id::refusal(facts, start).is_none() && !would_lead_second_cluster(facts, start);
     (may_start && is_safe).then_some(start)
 }
 

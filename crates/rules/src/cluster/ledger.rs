@@ -335,14 +335,9 @@ impl Ledger<'_> {
     }
 
     /// Records that `convene recover` restarts the cluster from this volume, under the new cluster
-    /// ID `id`. If the agent is running, the recovery only takes effect on its next start.
-    pub fn recover(
-        &mut self,
-        id: &str,
-        node_id: &str,
-        raft_peers: &[RaftPeer],
-        is_agent_running: bool,
-    ) -> WriteFirst {
+    /// ID `id`. While the agent is running, the ledger must have no marker, so that the recovery
+    /// only takes effect on the next start.
+    pub fn recover(&mut self, id: &str, node_id: &str, raft_peers: &[RaftPeer]) -> WriteFirst {
         self.volume.has_peers_json = true;
         self.volume.node_id = Some(node_id.to_owned());
         // Data without a state file counts as this cluster's, and must do so if the marker never
@@ -358,9 +353,7 @@ impl Ledger<'_> {
         // Save the peers now, because the state file lacks them if the server never became ready
         // under convene.
         state.raft_peers = Some(raft_peers.to_vec());
-        if let MarkerStatus::Present(marker) = &mut self.marker
-            && !is_agent_running
-        {
+        if let MarkerStatus::Present(marker) = &mut self.marker {
             marker.record_recovery(id, self.claim);
         }
         WriteFirst::Volume

@@ -136,7 +136,7 @@ impl Marker {
         )
     }
 
-    /// Restores the other servers' PVCs from `claims`, the copy kept in this server's state file.
+    /// Restores the servers' PVCs from `claims`, the copy kept in this server's state file.
     /// Without those PVCs, a recreated marker would make empty servers wait for data that is lost,
     /// and would be garbage-collected with this server's PVC.
     pub(super) fn restore_peer_claims(
@@ -150,10 +150,7 @@ impl Marker {
             return;
         };
         for (name, uid) in claims {
-            let Some(peer_pod) = name
-                .strip_prefix(template)
-                .filter(|peer_pod| *peer_pod != server)
-            else {
+            let Some(peer_pod) = name.strip_prefix(template) else {
                 continue;
             };
             if self.latest_data.contains_key(peer_pod) {

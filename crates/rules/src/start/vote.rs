@@ -95,9 +95,8 @@ fn check_by_marker(facts: &StartFacts<'_>, marker: &Marker) -> Result<(), String
     }
     // Extend condition 3 to non-voters: check every other server whose PVC owns the marker.
     for server in marker.node_ids.keys() {
-        let is_self_or_survivor = server == facts.pod_name || *server == survivor.name;
         let has_claim = marker.owners.iter().any(|owner| is_claim_of(owner, server));
-        if !is_self_or_survivor && has_claim && !marker.started_to_vote(server) {
+        if *server != survivor.name && has_claim && !marker.started_to_vote(server) {
             check_loss(facts, marker, server)?;
         }
     }

@@ -44,7 +44,7 @@ pub struct AdvertisedAddress {
     current: Option<IpAddr>,
     /// The Service's address at the last read, if it differed from `current`.
     new: Option<IpAddr>,
-    /// Active while consecutive reads return the same new address.
+    /// Active while consecutive reads have the same result.
     same_new_address: Streak,
 }
 
@@ -67,8 +67,7 @@ impl AdvertisedAddress {
     }
 
     pub(super) fn record_new(&mut self, now: Duration, new: Option<IpAddr>) {
-        self.same_new_address
-            .observe(now, new.is_some() && new == self.new);
+        self.same_new_address.observe(now, new == self.new);
         self.new = new;
     }
 }

@@ -288,6 +288,7 @@ impl DiskWorld {
     /// Writes `peers.json`. If the agent is not running, also assigns the new cluster ID.
     pub(super) fn recover(&mut self, server: usize, runs: bool) {
         let raft_peers = self.raft_peers(server);
+        let runs = runs && self.runs(server);
         self.kill(server);
         // By the time of a recovery, the other servers have detected the loss of the leader.
         self.expire_leaders();
@@ -295,7 +296,10 @@ impl DiskWorld {
         let node_id = self.servers[server].disk.volume.node_id.clone();
         let node_id = node_id.unwrap_or_default();
         self.record(server, |ledger| {
-            ledger.recover(&id, &node_id, &raft_peers, runs)
+            if runs {
+                ledger.marker = MarkerStatus::Unused;
+            }
+            ledger.recover(&id, &node_id, &raft_peers)
         });
     }
 
