@@ -330,3 +330,6 @@ impl PeerView {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -211,6 +211,22 @@ mod tests {
     }
 
     #[test]
+    fn unknown_values_are_stored_as_placeholders_and_stay_unknown() {
+        let text = PersistedState::default().to_text().unwrap();
+        let stored: Value = serde_json::from_str(&text).unwrap();
+        assert_eq!(
+            [
+                &stored["node_name"],
+                &stored["raft_peers"],
+                &stored["server_port"]
+            ],
+            [&json!(""), &json!([]), &json!(0)]
+        );
+        let state = PersistedState::parse(text.as_bytes()).unwrap();
+        assert_eq!(state, PersistedState::default());
+    }
+
+    #[test]
     fn fields_of_earlier_formats_are_preserved() {
         // `left` is the stored name of `is_outdated`.
         let stored = json!({"left": true, "recovery": {"id": "a"}}).to_string();

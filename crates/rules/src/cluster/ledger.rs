@@ -409,3 +409,6 @@ impl PersistedState {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

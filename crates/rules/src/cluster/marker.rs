@@ -329,3 +329,6 @@ impl From<&OwnerReference> for ClaimId {
         }
     }
 }
+
+#[cfg(test)]
+pub mod tests;

@@ -118,6 +118,9 @@ impl PartitionedPeers {
 mod tests {
     use super::*;
     use crate::quorum::tests::voter;
+    use convene_consul::credentials::{Tls, TokenSource};
+    use convene_consul::http::{Endpoint, Route};
+    use serde_json::json;
 
     fn peer(node: &str, id: &str) -> RaftServer {
         RaftServer {
@@ -135,6 +138,40 @@ mod tests {
         let peers = PartitionedPeers::new("consul-server", marker, peers.to_vec());
         let siblings = peers.scaled_down(0..replicas).into_iter();
         siblings.map(|server| server.peer.node).collect()
+    }
+
+    #[test]
+    fn peers_are_removable_with_a_token_over_verified_tls_or_without_acls() {
+        #[rustfmt::skip]
+        let cases = [
+            ("no ACLs", Some(false), false, None, true),
+            ("a token and verified TLS", Some(true), true, Some(false), true),
+            ("no token", Some(true), false, Some(false), false),
+            ("no TLS", Some(true), true, None, false),
+            ("unverified TLS", Some(true), true, Some(true), false),
+            ("ACLs may be enabled", None, false, None, false),
+        ];
+        for (case, acls_enabled, has_token, unverified, expected) in cases {
+            let client = AgentClient {
+                endpoint: Endpoint::Unix("consul.sock".into()),
+                data_dir_for_lookup: None,
+                route: Route::Local,
+                tls: Tls::default(),
+                token: has_token.then(|| TokenSource::File("token".into())),
+                basic_auth: None,
+                rpc_server_name: String::new(),
+                rpc_tls: unverified.map(|unverified| Tls {
+                    unverified,
+                    ..Tls::default()
+                }),
+            };
+            let agent = serde_json::from_value(json!({
+                "Config": {"NodeName": "a", "NodeID": "a", "Server": true},
+                "DebugConfig": {"ACLsEnabled": acls_enabled},
+            }));
+            let actual = can_remove_peers(&client, Some(&agent.unwrap()));
+            assert_eq!(actual, expected, "{case}");
+        }
     }
 
     #[test]
@@ -167,6 +204,19 @@ mod tests {
     }
 
     #[test]
+    fn non_voters_are_no_reason_to_leave_the_cluster_to_external_servers() {
+        for non_voter in ["consul-1", "c"] {
+            let mut peers = ["consul-0", "a", "b"].map(|name| peer(name, name)).to_vec();
+            peers.push(RaftServer {
+                voter: false,
+                ..peer(non_voter, non_voter)
+            });
+            let successors = PartitionedPeers::new("consul", None, peers).successors(0);
+            assert_eq!(successors, [], "{non_voter}");
+        }
+    }
+
+    #[test]
     fn scale_down_only_removes_servers_of_this_stateful_set() {
         let mut marker = Marker::default();
         for number in [0, 1, 2, 3] {
@@ -180,6 +230,8 @@ mod tests {
             ["consul-server-3"]
         );
         assert_eq!(scaled_down_names(None, &own_peers, 3), ["consul-server-3"]);
+        let with_other_stateful_set = [&own_peers[..3], &[peer("other-4", "other")]].concat();
+        assert!(scaled_down_names(None, &with_other_stateful_set, 3).is_empty());
         // At 0 replicas, all servers are expected to return.
         assert!(scaled_down_names(Some(&marker), &own_peers, 0).is_empty());
 

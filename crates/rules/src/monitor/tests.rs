@@ -4,6 +4,7 @@ mod auto_repair;
 mod probes;
 mod properties;
 mod reads;
+mod restarts;
 mod slow_disks;
 
 use super::ReplicationStatus::{Behind, CaughtUp, Leader, NoLeader, Unknown};
@@ -287,73 +288,24 @@ fn agent_restarts_only_if_its_log_may_be_sealed() {
     fn was_full(second: u64) -> Sample {
         IDLE.volume_full(second < 10)
     }
-    let cases: [(&str, Timeline, Option<u64>); 14] = [
+    #[rustfmt::skip]
+    let cases: [(&str, Timeline, Option<u64>); 16] = [
         ("a follower", |s| was_full(s).status(Behind), Some(25)),
         ("no leader", |s| was_full(s).status(NoLeader), Some(25)),
-        (
-            "another server restarts first and becomes the leader",
-            |s| was_full(s).status(if s < 15 { NoLeader } else { Behind }),
-            Some(25),
-        ),
-        (
-            "the next write comes late",
-            |s| was_full(s).status(if s < 100 { CaughtUp } else { Behind }),
-            Some(115),
-        ),
-        (
-            "the last entry and the freed space are observed at the same time",
-            |s| was_full(s).status(Behind).last_index(1 + s.min(10)),
-            Some(26),
-        ),
+        ("another server restarts first and becomes the leader", |s| was_full(s).status(if s < 15 { NoLeader } else { Behind }), Some(25)),
+        ("the next write comes late", |s| was_full(s).status(if s < 100 { CaughtUp } else { Behind }), Some(115)),
+        ("the last entry and the freed space are observed at the same time", |s| was_full(s).status(Behind).last_index(1 + s.min(10)), Some(26)),
+        ("the volume fills up again", |s| IDLE.volume_full(s < 10 || s == 20).status(Behind), Some(36)),
+        ("the status is unknown at first", |s| was_full(s).status(if s < 50 { Unknown } else { Behind }), Some(65)),
         ("the volume was never full", |_| IDLE.status(NoLeader), None),
-        (
-            "the volume stays full",
-            |_| IDLE.volume_full(true).status(Behind),
-            None,
-        ),
+        ("the volume stays full", |_| IDLE.volume_full(true).status(Behind), None),
         ("an idle cluster", was_full, None),
-        (
-            "the log has grown, and later the leader is lost",
-            |s| {
-                was_full(s).last_index(1 + s.min(11)).status(if s < 20 {
-                    CaughtUp
-                } else {
-                    NoLeader
-                })
-            },
-            None,
-        ),
-        (
-            "an election",
-            |s| {
-                was_full(s).status(if (20..34).contains(&s) {
-                    NoLeader
-                } else {
-                    CaughtUp
-                })
-            },
-            None,
-        ),
-        (
-            "the leader retries after 10 s",
-            |s| was_full(s).status(Behind).last_index(1 + u64::from(s > 20)),
-            None,
-        ),
-        (
-            "a snapshot arrives",
-            |s| was_full(s).status(Behind).receiving(s),
-            None,
-        ),
-        (
-            "the disk hangs",
-            |s| was_full(s).status(Behind).fsync_wait(s),
-            None,
-        ),
-        (
-            "the leader becomes unresponsive",
-            |s| was_full(s).status(if s < 12 { Behind } else { Unknown }),
-            None,
-        ),
+        ("the log has grown, and later the leader is lost", |s| was_full(s).last_index(1 + s.min(11)).status(if s < 20 { CaughtUp } else { NoLeader }), None),
+        ("an election", |s| was_full(s).status(if (20..34).contains(&s) { NoLeader } else { CaughtUp }), None),
+        ("the leader retries after 10 s", |s| was_full(s).status(Behind).last_index(1 + u64::from(s > 20)), None),
+        ("a snapshot arrives", |s| was_full(s).status(Behind).receiving(s), None),
+        ("the disk hangs", |s| was_full(s).status(Behind).fsync_wait(s), None),
+        ("the leader becomes unresponsive", |s| was_full(s).status(if s < 12 { Behind } else { Unknown }), None),
     ];
     for (name, timeline, expected) in cases {
         assert_eq!(

@@ -1,7 +1,7 @@
 //! Tests for the majority calculations, and cluster fixtures that other tests share.
 
 use crate::view::{ClusterView, LeaderStatus, ServerAddrs, ServerStatus};
-use convene_consul::RaftServer;
+use convene_consul::{RaftPeer, RaftServer};
 use std::net::SocketAddr;
 
 /// Returns the Raft address of the server with this number.
@@ -20,6 +20,15 @@ pub fn voter(number: u8) -> RaftServer {
         node: format!("consul-server-{number}"),
         address: at(number).to_string(),
         leader: false,
+        voter: true,
+    }
+}
+
+/// Like [`voter`], as the server's own agent reports it.
+pub fn raft_peer(number: u8) -> RaftPeer {
+    RaftPeer {
+        id: voter(number).id,
+        address: at(number),
         voter: true,
     }
 }
@@ -89,6 +98,13 @@ fn restart_relies_on_a_voter_with_an_unknown_log_but_not_on_a_blocked_leader() {
         view.is_leader_blocked = true;
         assert_eq!(view.allows_restart(), expected);
     }
+}
+
+#[test]
+fn auto_repair_does_not_rely_on_a_voter_that_has_lost_its_leader() {
+    let mut view = healthy(3, 2, 0);
+    view.others.get_mut(&at(1)).unwrap().leader = None;
+    assert!(!view.is_majority_caught_up());
 }
 
 #[test]

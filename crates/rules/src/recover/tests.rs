@@ -4,25 +4,17 @@ use super::PreconditionResult;
 use super::facts::{DataStatus, OtherServer, ThisServer};
 use super::*;
 use crate::cluster::ledger::VolumeRecord;
+use crate::cluster::marker::tests::marker_of_three;
 use crate::cluster::pending_recovery::cancellation_reason;
 use crate::discovery::{Discovery, Peer, PeerStatus, PeerView};
+use crate::quorum::tests::{at, raft_peer};
 use crate::volume::{PendingRecovery, PersistedState};
-use convene_consul::RaftPeer;
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
-
-fn raft_peer(number: u8) -> RaftPeer {
-    RaftPeer {
-        id: number.to_string(),
-        address: SocketAddr::new(IpAddr::from([10, 0, 0, number]), 8300),
-        voter: true,
-    }
-}
 
 /// Returns server 0's facts about a cluster with one other server for each of `statuses`.
 fn facts_with_peers(statuses: &[DataStatus]) -> RecoveryFacts {
     let other_server = |(number, data): (u8, &DataStatus)| {
-        let name = number.to_string();
+        let name = raft_peer(number).id;
         OtherServer {
             id: name.clone(),
             name,
@@ -33,7 +25,7 @@ fn facts_with_peers(statuses: &[DataStatus]) -> RecoveryFacts {
     let others: Vec<OtherServer> = (1..).zip(statuses).map(other_server).collect();
     let raft_peers = (0..=statuses.len() as u8).map(raft_peer).collect();
     let this_server = ThisServer {
-        node_id: "0".to_owned(),
+        node_id: "id-0".to_owned(),
         last_log: Some((2, 100)),
         raft_peers,
         ..ThisServer::default()
@@ -96,12 +88,28 @@ fn preconditions_depend_on_peer_data_and_quorum() {
 }
 
 #[test]
+fn non_voters_neither_break_nor_keep_the_quorum() {
+    let (lost, intact) = (|| DataStatus::Lost, || DataStatus::Intact(Some((2, 90))));
+    for (statuses, expected_unmet) in [
+        ([lost(), intact(), lost(), lost()], vec!["QuorumLost"]),
+        ([lost(), lost(), intact(), intact()], vec![]),
+    ] {
+        let mut facts = facts_with_peers(&statuses);
+        for number in [3, 4] {
+            facts.this_server.raft_peers[number].voter = false;
+            facts.others[number - 1].voter = false;
+        }
+        assert_unmet(&facts, &expected_unmet);
+    }
+}
+
+#[test]
 fn only_one_of_two_servers_with_equal_logs_may_recover() {
     let lost = || DataStatus::Lost;
     let mut facts = facts_with_peers(&[lost(), lost(), DataStatus::Intact(Some((2, 100)))]);
     assert_unmet(&facts, &[]);
     // Swap the node IDs of the two servers, so that the other one wins the tie.
-    (facts.this_server.node_id, facts.others[2].id) = ("3".to_owned(), "0".to_owned());
+    (facts.this_server.node_id, facts.others[2].id) = ("id-3".to_owned(), "id-0".to_owned());
     assert_unmet(&facts, &["LatestData"]);
 }
 
@@ -153,7 +161,7 @@ fn own_vote_cancels_a_recovery_only_if_this_server_is_a_voter() {
         raft_peers: Some(vec![raft_peer(0)]),
         ..PersistedState::default()
     };
-    for (node_id, is_cancelled) in [("0", true), ("1", false)] {
+    for (node_id, is_cancelled) in [("id-0", true), ("id-1", false)] {
         let volume = VolumeRecord {
             state: Some(state.clone()),
             node_id: Some(node_id.to_owned()),
@@ -161,5 +169,48 @@ fn own_vote_cancels_a_recovery_only_if_this_server_is_a_voter() {
         };
         let why = cancellation_reason(&volume, None, &Discovery::default());
         assert_eq!(why.is_some(), is_cancelled, "{node_id}");
+    }
+}
+
+#[test]
+fn returning_voters_cancel_a_recovery_only_until_the_marker_has_its_id() {
+    #[rustfmt::skip]
+    let cases = [
+        ("a voter has returned", 1, Some("new"), "cluster", true),
+        ("only a non-voter has returned", 3, Some("new"), "cluster", false),
+        ("the voter's data is already stale", 1, Some("new"), "new", false),
+        ("the operator wrote peers.json", 1, None, "cluster", false),
+        ("another server was recovered later", 3, Some("new"), "later", true),
+    ];
+    for (case, returned, recovery_id, cluster_id, is_cancelled) in cases {
+        let mut raft_peers = [0, 1, 2, 3, 4].map(raft_peer);
+        for non_voter in &mut raft_peers[3..] {
+            non_voter.voter = false;
+        }
+        let state = PersistedState {
+            marker_id: Some("cluster".to_owned()),
+            recovery: recovery_id.map(|id| PendingRecovery {
+                id: id.to_owned(),
+                unrecorded: false,
+            }),
+            raft_peers: Some(raft_peers.to_vec()),
+            ..PersistedState::default()
+        };
+        let volume = VolumeRecord {
+            state: Some(state),
+            node_id: Some("id-0".to_owned()),
+            ..VolumeRecord::default()
+        };
+        let mut marker = marker_of_three();
+        marker.ids = [cluster_id.to_owned()].into();
+        let discovery = Discovery {
+            peers: vec![Peer {
+                status: PeerStatus::InCluster(PeerView::default()),
+                ..Peer::at(at(returned).ip())
+            }],
+            ..Discovery::default()
+        };
+        let why = cancellation_reason(&volume, Some(&marker), &discovery);
+        assert_eq!(why.is_some(), is_cancelled, "{case}");
     }
 }

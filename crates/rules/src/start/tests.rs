@@ -1,8 +1,10 @@
 //! Tests for the start decision. Server N has the address 10.0.0.N, and this server is number 2.
 
+mod commit;
 mod lost_node_id;
 mod missing_log;
 mod promotion;
+mod state_file;
 mod without_marker;
 
 use super::*;
@@ -13,6 +15,8 @@ use convene_consul::RaftServer;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
 const THIS_SERVER: &str = "consul-server-2";
+/// The offset between a server's old and new address.
+const ADDRESS_OFFSET: u8 = 100;
 
 /// A change to the state file, and a change to the cluster marker.
 type RecordChanges = (fn(&mut PersistedState), fn(&mut Marker));
@@ -63,6 +67,23 @@ fn in_cluster(number: u8, leader: Option<u8>, listed: &[u8]) -> Peer {
             last_log: Some((1, 9)),
         }),
     )
+}
+
+/// Returns `peer` after applying `change` to its view of the cluster.
+fn with_view(mut peer: Peer, change: impl FnOnce(&mut PeerView)) -> Peer {
+    if let PeerStatus::InCluster(view) = &mut peer.status {
+        change(view);
+    }
+    peer
+}
+
+/// A server that reports the names of its Raft peers.
+fn peer_with_names(number: u8, leader: Option<u8>, listed: &[u8]) -> Peer {
+    with_view(in_cluster(number, leader, listed), |view| {
+        for (server, number) in view.servers.iter_mut().flatten().zip(listed) {
+            server.node = format!("consul-server-{}", number % ADDRESS_OFFSET);
+        }
+    })
 }
 
 fn podless_peer(number: u8) -> Peer {
@@ -316,6 +337,12 @@ fn another_servers_volume_is_refused_or_archived() {
         ..StartScenario::default()
     };
     on_other_servers_volume().refuses(Reason::VolumeOfAnotherServer);
+    // With the other server's `peers.json`, this one would lead a second cluster.
+    StartScenario {
+        has_peers_json: true,
+        ..on_other_servers_volume()
+    }
+    .refuses(Reason::VolumeOfAnotherServer);
     // The node's name changes with each Pod, or this server was in a Deployment before.
     for name in ["10.0.0.7", "consul-a", "consul-7f4c9d5b8-x2x7k"] {
         let renamed = PersistedState {
@@ -336,6 +363,17 @@ fn another_servers_volume_is_refused_or_archived() {
     StartScenario {
         state: Some(other_namespace_state),
         ..StartScenario::default()
+    }
+    .refuses(Reason::VolumeOfAnotherServer);
+    // If the node names are not Pod names, only the StatefulSet identifies the owner.
+    let other_stateful_set_state = PersistedState {
+        node_name: Some("10.0.0.7".to_owned()),
+        stateful_set: Some("other".to_owned()),
+        ..in_cluster_state()
+    };
+    StartScenario {
+        state: Some(other_stateful_set_state),
+        ..on_other_servers_volume()
     }
     .refuses(Reason::VolumeOfAnotherServer);
     let with_adopt_fresh = || StartScenario {
@@ -448,7 +486,7 @@ fn data_is_stale_if_the_cluster_continued_without_it() {
         ..scenario_with(|_| (), changed_marker(unchanged))
     }
     .waits(Reason::VolumeOutdated);
-    let current_cases: [RecordChanges; 5] = [
+    let current_cases: [RecordChanges; 6] = [
         (|_| (), unchanged),
         // `convene recover` was cancelled, either after or before it changed the marker.
         (with_pending_recovery, |marker| {
@@ -462,6 +500,8 @@ fn data_is_stale_if_the_cluster_continued_without_it() {
                 (marker.ids, marker.node_ids) = Default::default();
             },
         ),
+        // The servers ran without a Role until now, and another one has just written the marker.
+        (|state| state.marker_id = None, unchanged),
         // The earlier cluster was deleted, and no new cluster has formed yet.
         (of_an_earlier_cluster, |marker| marker.formed = false),
     ];
@@ -530,6 +570,22 @@ fn a_server_that_ran_without_a_cluster_still_bootstraps_one() {
         ..restarting_with(Some(never_formed()))
     }
     .starts(Rule::Data, Some(5));
+    StartScenario {
+        peers: two_peers_listing(&[0, 1]),
+        ..restarting_with(Some(never_formed()))
+    }
+    .starts(Rule::Data, None);
+    // With a count of 1, Consul would bootstrap without querying the unresponsive peer.
+    for (stored, expected) in [(3, Some(3)), (1, None)] {
+        StartScenario {
+            peers: vec![peer(0, PeerStatus::Unknown("timed out".to_owned()))],
+            ..restarting_with(Some(PersistedState {
+                bootstrap_expect: Some(stored),
+                ..never_formed()
+            }))
+        }
+        .starts(Rule::Data, expected);
+    }
 }
 
 #[test]
@@ -602,6 +658,51 @@ fn removal_by_a_majority_of_the_voters_allows_the_join() {
     join(None, vec![podless_peer(3)]).waits(Reason::PeerUnknown);
     let others = [3, 4, 5].map(|number| in_cluster(number, Some(0), &[0, 1, 3, 4, 5]));
     join(None, others.to_vec()).starts(Rule::Join, None);
+}
+
+/// The leader and two non-voters have the removal, but the other voters can still roll it back.
+#[test]
+fn removal_by_non_voters_does_not_allow_the_join() {
+    let peers = [0, 4, 5].map(|number| {
+        with_view(in_cluster(number, Some(0), &[0, 1, 3, 4, 5]), |view| {
+            for server in view.servers.iter_mut().flatten().skip(3) {
+                server.voter = false;
+            }
+        })
+    });
+    StartScenario {
+        peers: peers.to_vec(),
+        ..StartScenario::default()
+    }
+    .waits(Reason::PeerUnknown);
+}
+
+/// The leader has just added the predecessor again, because gossip still lists it as alive.
+#[test]
+fn join_waits_while_only_the_leader_lists_this_server() {
+    let mut peers = [1, 3]
+        .map(|number| in_cluster(number, Some(0), &[0, 1, 3]))
+        .to_vec();
+    peers.push(with_view(in_cluster(0, Some(0), &[0, 1, 3, 2]), |view| {
+        view.servers.as_mut().unwrap()[3].voter = false;
+    }));
+    StartScenario {
+        peers,
+        ..StartScenario::default()
+    }
+    .waits(Reason::PredecessorListed);
+}
+
+#[test]
+fn join_waits_although_another_server_responds_at_the_predecessors_address() {
+    let listed = [0, 1, 2 + ADDRESS_OFFSET];
+    StartScenario {
+        peers: listed
+            .map(|at| peer_with_names(at, Some(0), &listed))
+            .to_vec(),
+        ..StartScenario::default()
+    }
+    .waits(Reason::PredecessorListed);
 }
 
 /// Server 1 was running while `convene recover` rebuilt the cluster from server 0.
@@ -773,6 +874,8 @@ fn empty_servers_vote_only_if_no_data_can_return() {
     after_server_1_voted(running_status()).starts(Rule::Vote, None);
     after_server_1_voted(PeerStatus::Uninitialized).starts(Rule::Vote, None);
     after_server_1_voted(PeerStatus::NotRunning("starts".to_owned())).starts(Rule::Vote, None);
+    // Server 1 may have been elected since, on the other side of a partition.
+    after_server_1_voted(PeerStatus::Unknown("timed out".to_owned())).waits(Reason::NoLeader);
     // Server 0 lost its data too, before server 1 became ready.
     let mut later_marker = marker.marker().unwrap().clone();
     later_marker.record_loss("consul-server-0");
@@ -811,6 +914,9 @@ fn empty_servers_vote_only_if_no_data_can_return() {
         };
         scenario_with(forget_loss, peers_with_status(PeerStatus::Empty)).waits(Reason::NoLeader);
     }
+    // Server 0 has removed this server, but an election could still roll that back.
+    let without_this_server = vec![in_cluster(0, None, &[0, 1]), peer(1, PeerStatus::Empty)];
+    scenario_with(|_| (), without_this_server).waits(Reason::NoLeader);
     // The server with data belongs to another StatefulSet.
     scenario_with(
         |marker| marker.node_ids.clear(),
@@ -869,6 +975,13 @@ fn expected_server_count_makes_two_clusters_impossible() {
     // `retry_join` points to a server outside the StatefulSet, and there is no `bootstrap_expect`.
     assert_eq!(expect(None, Some(3), true, &[]), Expect::ToJoin);
     assert_eq!(expect(None, None, false, &["api"]), Expect::Unknown);
+    assert_eq!(expect(None, None, false, &[]), Expect::ToJoin);
+    let discovery = Discovery {
+        replicas: Some(3),
+        ..Discovery::default()
+    };
+    // `retry_join` has a name that does not resolve yet, and may be that of an existing cluster.
+    assert_eq!(Expect::new(None, None, true, &discovery), Expect::ToJoin);
     // Without `bootstrap_expect`, this server only joins, so it need not wait for unresponsive
     // peers. As in Consul itself, a cluster still forms if another server has the setting.
     let unresponsive = vec![peer(0, PeerStatus::Unknown("timed out".to_owned()))];
@@ -960,6 +1073,18 @@ fn only_the_first_pod_forms_a_cluster_of_one() {
     // ordinals start at 2, which makes this Pod the first.
     pod_with_ordinal_2(Vec::new(), 0).waits(Reason::PeerUnknown);
     pod_with_ordinal_2(Vec::new(), 60).starts(Rule::Bootstrap, Some(1));
+    let as_first_pod =
+        pod_with_ordinal_2(vec![peer(1, PeerStatus::Empty)], 0).with_facts(|facts| {
+            decide(&StartFacts {
+                pod_name: "consul-server-0",
+                ..facts.clone()
+            })
+        });
+    let expected_plan = StartPlan {
+        bootstrap_expect: Some(1),
+        ..Rule::Bootstrap.start()
+    };
+    assert_eq!(as_first_pod, Decision::Start(expected_plan));
 }
 
 #[test]

@@ -217,6 +217,33 @@ mod tests {
     }
 
     #[test]
+    fn only_a_server_that_will_return_may_give_up_its_leave() {
+        // The flags are `is_expected_back`, `is_permanent` and `address_changed`.
+        for (cause, leave, expected) in [
+            (Cause::PodDeleted, Leave::Auto, (true, false, false)),
+            (Cause::PodDeleted, Leave::Always, (false, true, false)),
+            (Cause::PodDeleted, Leave::Never, (false, false, false)),
+            (Cause::ScaledDown, Leave::Auto, (false, true, false)),
+            (Cause::AddressChanged, Leave::Auto, (true, false, true)),
+        ] {
+            let (_, params) = plan(ShutdownFacts {
+                cause,
+                leave,
+                grace_period: GRACE_PERIOD,
+                is_in_pod: true,
+                has_stable_address: false,
+                external_voters: servers(&[]),
+            });
+            let actual = (
+                params.is_expected_back,
+                params.is_permanent,
+                params.address_changed,
+            );
+            assert_eq!(actual, expected, "{cause:?} {leave:?}");
+        }
+    }
+
+    #[test]
     fn external_voters_turn_a_teardown_into_a_leave() {
         for (external_voters, expected) in [
             (servers(&[]), (Cause::TornDown, ShutdownMode::Stop)),

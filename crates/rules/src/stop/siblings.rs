@@ -82,11 +82,35 @@ pub fn pending_leave_from_gossip(servers: &ServerAddrs, members: &[Member]) -> P
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::monitor::failover::tests::replicas_with_pods;
     use convene_consul::gossip::{GossipMember, MemberState};
     use serde_json::json;
 
     fn server_address(host: u8) -> SocketAddr {
         SocketAddr::from(([10, 0, 0, host], 8300))
+    }
+
+    #[test]
+    fn server_is_absent_from_raft_only_if_every_peer_has_another_name() {
+        for (names, expected) in [
+            (&["consul-0", "consul-1"][..], true),
+            (&["consul-0", "consul-2"], false),
+            (&["consul-0"], false),
+        ] {
+            let peers = [0, 1].map(server_address);
+            let names_by_ip = peers.iter().zip(names);
+            let names_by_ip = names_by_ip.map(|(peer, name)| (peer.ip(), name.to_string()));
+            let actual = is_absent_from_raft("consul-2", &peers.into(), &names_by_ip.collect());
+            assert_eq!(actual, expected, "{names:?}");
+        }
+    }
+
+    #[test]
+    fn others_are_terminating_whatever_the_state_of_this_servers_pod() {
+        for (letters, expected) in [("ttt", true), ("Rt-", true), ("ttR", false), ("t", false)] {
+            let actual = are_others_terminating(&replicas_with_pods(letters), "consul-0");
+            assert_eq!(actual, expected, "{letters}");
+        }
     }
 
     #[test]

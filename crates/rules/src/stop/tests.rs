@@ -373,6 +373,18 @@ fn leader_without_the_lock_leaves_last() {
 }
 
 #[test]
+fn leader_at_an_outdated_address_transfers_before_it_waits() {
+    let mut observed = healthy();
+    IS_LEADER(&mut observed);
+    let mut progress = begin(ShutdownParams {
+        address_changed: true,
+        ..rollout()
+    });
+    let step = progress.advance(observed, Duration::ZERO);
+    assert_eq!(step, TransferLeadership(NextLeader::FurthestFromRestart));
+}
+
+#[test]
 fn transfer_is_tried_once_per_leadership() {
     let mut progress = begin(leave_in_pod());
     for (leader, expected) in [
@@ -409,6 +421,13 @@ fn replaced_server_leaves_only_if_external_voters_stay_healthy() {
         ("one is down", &[(3, ONE_IS_DOWN)], stays, 12),
     ];
     assert_verdicts(&replaced_server, LockResult::Taken, cases);
+    // The StatefulSet with the lowest address leaves first, so that the other one can observe that.
+    let with_lowest_address = ShutdownParams {
+        external_voters: servers(&[1, 3, 4]),
+        ..replaced_server.clone()
+    };
+    let outcome = simulate(with_lowest_address, LockResult::Taken, &[(0, FIVE_VOTERS)]);
+    assert_eq!(outcome, (Leave, 3));
     let short_grace = ShutdownParams {
         grace_period: Duration::from_secs(10),
         ..replaced_server
@@ -429,8 +448,21 @@ fn restart_waits_for_the_lock_and_a_majority() {
     let no_leave = (0, NO_PENDING_LEAVE);
     let exited: ObservationChange = |it| it.cluster.leader_status = LeaderStatus::Refused;
     let addresses_changed: ObservationChange = |it| it.siblings = Siblings::AddressesChanged;
+    let never_joined: ObservationChange = |it| it.cluster.peers = Some(servers(&[]));
     let cases: &[(_, &[_], _, _)] = &[
         ("healthy", &[no_leave], SAFE_RESTART, 0),
+        (
+            "it has never joined",
+            &[(0, never_joined)],
+            KeepVote(KeepVoteReason::NotInCluster),
+            0,
+        ),
+        (
+            "other addresses changed, but a majority works",
+            &[no_leave, (0, addresses_changed)],
+            SAFE_RESTART,
+            0,
+        ),
         (
             "the agent has exited",
             &[(0, exited)],
@@ -720,7 +752,12 @@ fn restart_keeps_waiting_without_evidence_of_a_stall() {
         .into_iter()
         .chain((0..15).map(|round| (round * 8, replicates_one_entry)))
         .collect();
-    let cases: [(_, &[_]); 11] = [
+    let writes_snapshot: ObservationChange = |it| it.snapshots = vec![snapshot(9, true)];
+    let cases: [(_, &[_]); 12] = [
+        (
+            "periodic snapshot",
+            &[no_leave, stalled, (0, writes_snapshot)],
+        ),
         (
             "snapshot upload",
             &[

@@ -3,9 +3,9 @@
 use super::*;
 use serde_json::{Value, json};
 
-/// Builds the failover state of a StatefulSet with one Pod per letter: `R` is ready, `n` is not
-/// ready, `t` is terminating, `o` is ready but outdated, and `-` does not exist.
-pub fn failover_with_pods(letters: &str) -> Failover {
+/// Builds a StatefulSet with one Pod per letter: `R` is ready, `n` is not ready, `t` is
+/// terminating, `o` is ready but outdated, and `-` does not exist.
+pub fn replicas_with_pods(letters: &str) -> Replicas {
     let pods = letters.chars().enumerate();
     let pods = pods.filter(|(_, letter)| *letter != '-');
     let pods = pods.map(|(number, letter)| {
@@ -28,12 +28,16 @@ pub fn failover_with_pods(letters: &str) -> Failover {
         "spec": {"replicas": letters.len(), "podManagementPolicy": "Parallel"},
         "status": {"observedGeneration": 1, "updateRevision": "new"},
     });
+    Replicas {
+        count: letters.len(),
+        stateful_set: serde_json::from_value(stateful_set).unwrap(),
+        pods: serde_json::from_value(pods.collect::<Value>()).unwrap(),
+    }
+}
+
+pub fn failover_with_pods(letters: &str) -> Failover {
     Failover {
-        replicas: Replicas {
-            count: letters.len(),
-            stateful_set: serde_json::from_value(stateful_set).unwrap(),
-            pods: serde_json::from_value(pods.collect::<Value>()).unwrap(),
-        },
+        replicas: replicas_with_pods(letters),
         unreachable: BTreeMap::new(),
     }
 }

@@ -131,3 +131,25 @@ fn leader_is_replaced_after_two_seconds_and_restarted_only_with_a_quorum() {
     record_leader(&mut state, 1);
     assert!(!is_due(&state, Task::ReplaceLimitedLeader));
 }
+
+#[test]
+fn leader_is_not_restarted_for_refusals_that_have_ended_or_predate_its_election() {
+    #[rustfmt::skip]
+    let cases = [
+        ("the reload has completed", [(0, Refused), (0, Accepted)], false),
+        ("it was just elected", [(1, Refused), (0, Refused)], false),
+        ("it keeps refusing", [(0, Refused), (0, Refused)], true),
+    ];
+    for (case, reads, expected) in cases {
+        let mut state = limited();
+        state.read_limit.record_reload_request();
+        for (second, (leader, response)) in [0, 2].into_iter().zip(reads) {
+            state.advance_to(seconds(second));
+            record_leader(&mut state, leader);
+            state.record_read(response);
+        }
+        state.record_cluster(IDLE.status(Leader).view());
+        state.finish_task(Task::Query(Query::Cluster));
+        assert_eq!(may_restart_leader(&state), expected, "{case}");
+    }
+}

@@ -6,9 +6,6 @@
 
 use super::*;
 
-/// The offset between a server's old and new address.
-const ADDRESS_OFFSET: u8 = 100;
-
 /// An empty server that has no marker, has these peers, and has waited past every timeout.
 fn scenario_with_peers(peers: Vec<Peer>) -> StartScenario {
     StartScenario {
@@ -17,23 +14,6 @@ fn scenario_with_peers(peers: Vec<Peer>) -> StartScenario {
         waited: 3600,
         ..StartScenario::default()
     }
-}
-
-/// Returns `peer` after applying `change` to its view of the cluster.
-fn with_view(mut peer: Peer, change: impl FnOnce(&mut PeerView)) -> Peer {
-    if let PeerStatus::InCluster(view) = &mut peer.status {
-        change(view);
-    }
-    peer
-}
-
-/// A server that reports the names of its Raft peers.
-fn peer_with_names(number: u8, leader: Option<u8>, listed: &[u8]) -> Peer {
-    with_view(in_cluster(number, leader, listed), |view| {
-        for (server, number) in view.servers.iter_mut().flatten().zip(listed) {
-            server.node = format!("consul-server-{}", number % ADDRESS_OFFSET);
-        }
-    })
 }
 
 /// A server with ACLs, which reports only addresses.
@@ -172,6 +152,23 @@ fn three_empty_servers_vote_only_if_both_survivors_have_the_same_log() {
     with_server_1_view(|_| ()).starts(Rule::Vote, None);
     with_server_1_view(|view| view.last_log = Some((1, 8))).waits(Reason::NoLeader);
     with_server_1_view(|view| view.last_log = None).waits(Reason::NoLeader);
+    let mut neither_log_is_known = with_server_1_view(|view| view.last_log = None);
+    neither_log_is_known.peers[0] = with_view(peer_with_names(0, None, &listed), |view| {
+        view.last_log = None;
+    });
+    neither_log_is_known.waits(Reason::NoLeader);
+}
+
+/// Server 1 was removed while it was down. With this server's vote, it could win an election under
+/// its own configuration, without the writes that server 0 has.
+#[test]
+fn empty_server_does_not_vote_while_the_survivors_list_different_peers() {
+    let unaware = || {
+        with_view(peer_with_names(1, None, &[0, 1, 2]), |view| {
+            view.last_log = Some((1, 5));
+        })
+    };
+    scenario_with_peers(vec![unaware(), peer_with_names(0, None, &[0, 2])]).waits(Reason::NoLeader);
 }
 
 /// Server 1 is no longer a voter, and its log is older.
