@@ -3,7 +3,8 @@
 use convene_rules::cluster::ledger::{AgentStart, NodeIdSource, VolumeRecord};
 use convene_rules::cluster::marker::MarkerStatus;
 use convene_rules::discovery::{Discovery, Peer, PeerStatus};
-use convene_rules::start::{Expect, Identity, Rule, StartFacts, StartPlan};
+use convene_rules::start::commit::votes;
+use convene_rules::start::{Expect, Identity, StartFacts, StartPlan, inherited_node_id};
 use convene_rules::view::{ClusterView, ServerStatus};
 use convene_rules::volume::PersistedState;
 use raft::{Raft, ip};
@@ -58,19 +59,17 @@ pub fn start_facts<'a>(
     }
 }
 
-/// Returns what the ledger records for a start. `new` and `inherited` are node IDs.
-pub fn agent_start(
-    start: StartPlan,
-    new: String,
-    inherited: Option<String>,
-    cluster_id: String,
-) -> AgentStart {
+/// Returns what the ledger records for a start, without the IDs that only a marker needs.
+pub fn agent_start(start: StartPlan, facts: &StartFacts<'_>) -> AgentStart {
     AgentStart {
         archive: start.archive,
-        votes: matches!(start.rule, Rule::Vote | Rule::Bootstrap),
-        node_id: NodeIdSource::Chosen { new, inherited },
+        votes: votes(start, facts),
+        node_id: NodeIdSource::Chosen {
+            new: String::new(),
+            inherited: inherited_node_id(start, facts),
+        },
         lost_node_id: None,
-        cluster_id,
+        cluster_id: String::new(),
         settings: PersistedState {
             bootstrap_expect: start.bootstrap_expect,
             ..PersistedState::default()

@@ -223,7 +223,7 @@ fn servers_excluded_by_a_recovery_do_not_vote_after_a_power_loss() {
         DiskEvent::Start(2),
     ];
     let then = [
-        vec![DiskEvent::Reinstall(vec![]), DiskEvent::Recover(0, false)],
+        vec![DiskEvent::Reinstall(vec![]), DiskEvent::Recover(0)],
         started(&[0], 3),
         elected(0, &[]),
         written(0, &[]),
@@ -245,7 +245,7 @@ fn server_that_missed_a_recovery_gets_no_votes() {
         vec![
             DiskEvent::Wipe(2),
             DiskEvent::Wipe(3),
-            DiskEvent::Recover(0, false),
+            DiskEvent::Recover(0),
         ],
         started(&[0], 4),
         elected(0, &[]),
@@ -254,6 +254,20 @@ fn server_that_missed_a_recovery_gets_no_votes() {
         elected(1, &[2, 3]),
     ];
     heal_cluster(run(StartRules::Convene, 4, &schedule).unwrap()).unwrap();
+}
+
+#[test]
+fn recovery_keeps_the_writes_of_every_running_server() {
+    let (lost, cut) = (|| DiskEvent::Lose(vec![0, 2, 3]), DiskEvent::Cut(1, 4));
+    for (precondition, failure) in [
+        ("LatestData", vec![lost()]),
+        ("OthersKnown", vec![lost(), cut]),
+    ] {
+        assert_five_servers_lose_write_only_under(
+            StartRules::SkipsPrecondition(precondition),
+            &[failure, vec![DiskEvent::Recover(4)]],
+        );
+    }
 }
 
 /// Returns a schedule in which `removal` removes server 2 while it is down, and server 1 leaves and

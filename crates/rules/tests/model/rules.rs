@@ -1,13 +1,14 @@
 //! Decides whether a server may start. `StartRules::Convene` calls convene's production code. The
 //! other variants are deliberately weakened, to prove that the tests detect the resulting failures.
 
-use crate::facts::{name, peer, start_facts};
+use crate::facts::{agent_start, name, peer, start_facts};
 use crate::world::ModelServer;
-use convene_consul::RaftServer;
+use convene_consul::{RaftServer, known_position};
+use convene_rules::cluster::ledger::AgentStart;
 use convene_rules::cluster::marker::{Marker, MarkerStatus};
 use convene_rules::discovery::{Discovery, Peer, PeerStatus, PeerView};
-use convene_rules::start::{Decision, Rule, StartFacts, StartPlan, decide};
-use raft::socket;
+use convene_rules::start::{Decision, Rule, StartFacts, decide};
+use raft::{Raft, socket};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -52,26 +53,28 @@ pub enum StartRules {
     /// An empty server starts if no responding server lists it as a Raft peer. Unresponsive servers
     /// are ignored.
     AllRespondingPeers,
+    /// `convene recover` ignores the precondition with this name.
+    SkipsPrecondition(&'static str),
     /// Every server starts immediately, like plain Consul.
     None,
 }
 
 /// Returns what a running server reports about its cluster.
-pub fn status(leader: Option<usize>, peers: &[raft::ConfigPeer]) -> PeerStatus {
+pub fn status(leader: Option<usize>, raft: &Raft) -> PeerStatus {
+    let peers = raft.peers();
     if peers.is_empty() {
         return PeerStatus::Uninitialized;
     }
     let listed = |peer: &raft::ConfigPeer| RaftServer {
         id: String::new(),
         leader: leader == Some(peer.id),
-        voter: true,
         ..peer.listed_as(&name(peer.id))
     };
     PeerStatus::InCluster(PeerView {
         leader: leader.map(socket),
         raft_peers: peers.iter().map(raft::ConfigPeer::socket).collect(),
         servers: Some(peers.iter().map(listed).collect()),
-        ..PeerView::default()
+        last_log: known_position(raft.last_log_position()),
     })
 }
 
@@ -116,12 +119,7 @@ impl StartRules {
         marker: MarkerStatus,
         deleted_claims: BTreeSet<String>,
         is_copy_among_originals: bool,
-    ) -> Option<StartPlan> {
-        let start_now = Some(StartPlan {
-            rule: Rule::Data,
-            bootstrap_expect: None,
-            archive: false,
-        });
+    ) -> Option<AgentStart> {
         let mut peers = peers(number, replicas, server);
         let has_queried_all = peers.iter().all(|peer| peer.status != not_queried());
         let mut marker = self.weaken(marker);
@@ -131,7 +129,26 @@ impl StartRules {
             replicas: u32::try_from(replicas).ok(),
             ..Discovery::default()
         };
-        let mut omits_this_server = discovery
+        let mut volume = server.disk.volume.clone();
+        if self == Self::DistrustsPlainData {
+            volume.state.get_or_insert_default();
+        }
+        // The model assumes that an API outage ends before a server with data stops waiting.
+        let waited = match marker {
+            MarkerStatus::Unreadable(_) if volume.has_data => Duration::ZERO,
+            _ => Duration::from_secs(3600),
+        };
+        let is_copy_among_originals = is_copy_among_originals && self != Self::WithoutCopies;
+        let name = name(number);
+        let facts = StartFacts {
+            peer_on_old_claim: is_copy_among_originals.then(|| "another server".to_owned()),
+            marker,
+            deleted_claims,
+            waited,
+            ..start_facts(&name, number, replicas, volume, discovery)
+        };
+        let mut omits_this_server = facts
+            .discovery
             .peers_with_cluster()
             .map(|(_, view)| !view.raft_peers.contains(&socket(number)));
         let may_start = match self {
@@ -143,31 +160,13 @@ impl StartRules {
                 omits_this_server.next()? && omits_this_server.all(|omits| omits)
             }
             _ => {
-                let is_copy_among_originals =
-                    is_copy_among_originals && self != Self::WithoutCopies;
-                let mut volume = server.disk.volume.clone();
-                if self == Self::DistrustsPlainData {
-                    volume.state.get_or_insert_default();
-                }
-                // The model assumes that an API outage ends before a server with data stops
-                // waiting.
-                let waited = match marker {
-                    MarkerStatus::Unreadable(_) => Duration::ZERO,
-                    _ => Duration::from_secs(3600),
-                };
-                return match decide(&StartFacts {
-                    peer_on_old_claim: is_copy_among_originals.then(|| "another server".to_owned()),
-                    marker,
-                    deleted_claims,
-                    waited,
-                    ..start_facts(&name(number), number, replicas, volume, discovery.clone())
-                }) {
-                    Decision::Start(start) => Some(start),
+                return match decide(&facts) {
+                    Decision::Start(start) => Some(agent_start(start, &facts)),
                     _ => None,
                 };
             }
         };
-        if may_start { start_now } else { None }
+        may_start.then(|| agent_start(Rule::Data.start(), &facts))
     }
 
     /// Treats the peers that these rules overlook as if they had lost their data.

@@ -47,9 +47,10 @@ pub fn events(world: &DiskWorld, draw: &Draw) -> Vec<DiskEvent> {
         87..90 => vec![DiskEvent::Discover(a, subset)],
         90..94 => vec![DiskEvent::Start(a)],
         100..103 => vec![DiskEvent::Reinstall(subset)],
-        103..106 => [vec![DiskEvent::Recover(a, b == a)], start(a)].concat(),
+        103 => [vec![DiskEvent::Kill(a), DiskEvent::Recover(a)], start(a)].concat(),
+        104..106 => [vec![DiskEvent::Recover(a)], start(a)].concat(),
         106..108 => {
-            let recovery = vec![DiskEvent::Reinstall(vec![]), DiskEvent::Recover(a, false)];
+            let recovery = vec![DiskEvent::Reinstall(vec![]), DiskEvent::Recover(a)];
             [recovery, start(a), elected(a, &[]), written(a, &[])].concat()
         }
         108..116 => subset

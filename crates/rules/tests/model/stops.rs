@@ -154,7 +154,7 @@ fn interrupted_recovery_does_not_make_data_of_plain_consul_stale() {
             DiskEvent::Replace(0),
             DiskEvent::Reinstall(vec![1]),
             DiskEvent::Interrupt,
-            DiskEvent::Recover(0, false),
+            DiskEvent::Recover(0),
         ],
         started(&[0], 3),
     ];

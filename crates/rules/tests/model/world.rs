@@ -5,6 +5,7 @@ mod consul;
 mod disks;
 mod leave;
 mod records;
+mod recover;
 
 use crate::facts::name;
 use crate::rules::{StartRules, status};
@@ -93,9 +94,8 @@ pub enum DiskEvent {
     /// as the loss limit allows.
     Reinstall(Vec<usize>),
     /// The operator runs `convene recover` on this server and declares the data of all stopped
-    /// servers lost. With `true`, the agent is running, so the recovery takes effect at its next
-    /// start.
-    Recover(usize, bool),
+    /// servers lost. If the agent is running, the recovery takes effect at its next start.
+    Recover(usize),
     /// A stopped server queries these peers, skipping those that have responded since it stopped.
     Discover(usize, Vec<usize>),
     /// A server that is down starts if the rules allow it.
@@ -271,8 +271,8 @@ impl DiskWorld {
         events.iter().try_for_each(|event| self.apply(event))
     }
 
-    /// Applies an event. Returns an error if a leader lacks an acknowledged write, or if a leave is
-    /// confirmed wrongly.
+    /// Applies an event. Returns an error if a leader or a recovery lacks an acknowledged write, or
+    /// if a leave is confirmed wrongly.
     pub fn apply(&mut self, event: &DiskEvent) -> Result<(), String> {
         if !self.allows(event) {
             return Ok(());
@@ -366,7 +366,7 @@ impl DiskWorld {
                     self.lose(*server, disk);
                 }
             }
-            DiskEvent::Recover(server, runs) => self.recover(*server, *runs),
+            DiskEvent::Recover(server) => return self.recover(*server),
             DiskEvent::Discover(server, others) if !self.runs(*server) => {
                 // The next container has started, so the previous convene is gone.
                 self.servers[*server].leave = None;
@@ -385,7 +385,7 @@ impl DiskWorld {
         Ok(())
     }
 
-    /// Whether an event stays within the loss limit.
+    /// Whether an event stays within the loss limit, and convene accepts it.
     fn allows(&self, event: &DiskEvent) -> bool {
         match event {
             DiskEvent::Wipe(server)
@@ -396,7 +396,7 @@ impl DiskWorld {
             | DiskEvent::Unmount(server)
             | DiskEvent::Mount(server) => self.may_lose(*server),
             DiskEvent::CleanUp(at, server) => self.may_clean_up(*at, *server),
-            DiskEvent::Recover(server, _) => self.may_recover(*server),
+            DiskEvent::Recover(server) => self.may_recover(*server),
             _ => true,
         }
     }
@@ -446,7 +446,7 @@ impl DiskWorld {
         if !self.runs(target) {
             return PeerStatus::NotRunning("refuses the server port".to_owned());
         }
-        status(self.leader_of(target), self.raft(target).peers())
+        status(self.leader_of(target), self.raft(target))
     }
 
     pub fn may_lose(&self, server: usize) -> bool {
@@ -470,8 +470,13 @@ impl DiskWorld {
         self.cut.contains(&(a.min(b), a.max(b)))
     }
 
+    /// Whether `target` responds to convene on server `querier`, whose own agent need not run.
+    fn responds(&self, querier: usize, target: usize) -> bool {
+        self.runs(target) && !self.is_cut(querier, target)
+    }
+
     fn reaches(&self, a: usize, b: usize) -> bool {
-        self.runs(a) && self.runs(b) && !self.is_cut(a, b)
+        self.runs(a) && self.responds(a, b)
     }
 
     fn kill(&mut self, server: usize) {
@@ -532,11 +537,7 @@ impl DiskWorld {
             self.servers[number].discovered.clear();
         }
         let Some(start) = start else { return };
-        let needs_marker = start.archive || self.servers[number].disk.is_empty();
-        let is_unreadable = self.api_fails && self.rules.uses_marker();
-        if needs_marker && is_unreadable && self.rules != StartRules::ErrorMeansNoMarker
-            || !self.record_start(number, start)
-        {
+        if !self.record_start(number, start) {
             return;
         }
         let server = &mut self.servers[number];

@@ -9,9 +9,7 @@ use convene_kubernetes::restart_lock::may_take;
 use convene_rules::cluster::ledger::{Ledger, VolumeRecord};
 use convene_rules::cluster::marker::MarkerStatus;
 use convene_rules::discovery::{Discovery, Peer, PeerStatus, PeerView};
-use convene_rules::start::{
-    Decision, Identity, Rule, StartFacts, StartPlan, decide, inherited_node_id,
-};
+use convene_rules::start::{Decision, Identity, Rule, StartFacts, StartPlan, decide};
 use convene_rules::stop::cause::ShutdownMode;
 use convene_rules::stop::observation::{LockResult, Observation, PendingLeave, Siblings};
 use convene_rules::stop::plan::ShutdownParams;
@@ -91,8 +89,10 @@ impl PodWorld {
             marker: MarkerStatus::Unused,
             volume: self.volume(server),
         };
-        let inherited = inherited_node_id(start, &self.facts(&name(server), server, discovery));
-        ledger.start(&agent_start(start, String::new(), inherited, String::new()));
+        ledger.start(&agent_start(
+            start,
+            &self.facts(&name(server), server, discovery),
+        ));
         let address = self.pods[server].address;
         let is_listed = self
             .pods

@@ -50,8 +50,7 @@ impl DiskWorld {
 
     /// Starts a round of queries, unless one is in progress.
     pub(super) fn query_peers(&mut self, server: usize) {
-        let responds = |at: &usize| *at != server && self.runs(*at) && !self.is_cut(server, *at);
-        let others = (0..self.size()).filter(responds);
+        let others = (0..self.size()).filter(|at| *at != server && self.responds(server, *at));
         let reports = others.map(|at| self.peer_addresses(at)).collect();
         if let Some(leave) = &mut self.servers[server].leave {
             leave.reports.get_or_insert(reports);

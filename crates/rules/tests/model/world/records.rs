@@ -2,15 +2,16 @@
 //! only decides when an update happens, and whether the server is killed between its two writes.
 
 use super::{DiskWorld, ModelDisk};
-use crate::facts::{agent_start, cluster_view, name};
+use crate::facts::{cluster_view, name};
 use crate::rules::{StartRules, peers};
 use convene_consul::RaftPeer;
 use convene_rules::cluster::committed::{RaftSample, committed_peers};
-use convene_rules::cluster::ledger::{Ledger, ReadyView, VolumeRecord, WriteFirst};
+use convene_rules::cluster::ledger::{
+    AgentStart, Ledger, NodeIdSource, ReadyView, VolumeRecord, WriteFirst,
+};
 use convene_rules::cluster::marker::{Marker, MarkerStatus};
 use convene_rules::cluster::pending_recovery::cancellation_reason;
 use convene_rules::discovery::{Discovery, PeerStatus};
-use convene_rules::start::StartPlan;
 use convene_rules::view::{ClusterView, ServerStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use raft::{ConfigPeer, RaftCluster, socket};
@@ -155,9 +156,16 @@ impl DiskWorld {
     }
 
     /// Records an agent start in the ledger. Returns false if the server was killed in the process.
-    pub(super) fn record_start(&mut self, number: usize, start: StartPlan) -> bool {
+    pub(super) fn record_start(&mut self, number: usize, start: AgentStart) -> bool {
         let new = self.new_name("id");
-        let starting = agent_start(start, new.clone(), Some(new), self.new_name("cluster"));
+        let starting = AgentStart {
+            node_id: NodeIdSource::Chosen {
+                new: new.clone(),
+                inherited: Some(new),
+            },
+            cluster_id: self.new_name("cluster"),
+            ..start
+        };
         self.record(number, |ledger| ledger.start(&starting))
     }
 
@@ -260,47 +268,6 @@ impl DiskWorld {
                 ..ServerStatus::default()
             })
         })
-    }
-
-    /// Whether `convene recover` may run on a server, given that the operator declares the data of
-    /// all stopped servers lost.
-    pub(super) fn may_recover(&self, server: usize) -> bool {
-        let raft = self.raft(server);
-        let mut remain = (0..self.size()).filter(|other| *other != server && self.runs(*other));
-        let rank = |server: usize| {
-            (
-                self.raft(server).last_log_position(),
-                std::cmp::Reverse(server),
-            )
-        };
-        // Data without a state file was written by plain Consul and is assumed not to be a copy.
-        let has_own_claim =
-            self.servers[server].disk.volume.state.is_none() || self.has_recorded_claim(server);
-        !raft.is_empty()
-            && !self.api_fails
-            && server < self.replicas
-            && has_own_claim
-            && self.leader().is_none()
-            && !raft.has_majority(|voter| voter.id == server || self.runs(voter.id))
-            && remain.all(|other| self.reaches(server, other) && rank(other) < rank(server))
-    }
-
-    /// Writes `peers.json`. If the agent is not running, also assigns the new cluster ID.
-    pub(super) fn recover(&mut self, server: usize, runs: bool) {
-        let raft_peers = self.raft_peers(server);
-        let runs = runs && self.runs(server);
-        self.kill(server);
-        // By the time of a recovery, the other servers have detected the loss of the leader.
-        self.expire_leaders();
-        let id = self.new_name("recovery");
-        let node_id = self.servers[server].disk.volume.node_id.clone();
-        let node_id = node_id.unwrap_or_default();
-        self.record(server, |ledger| {
-            if runs {
-                ledger.marker = MarkerStatus::Unused;
-            }
-            ledger.recover(&id, &node_id, &raft_peers)
-        });
     }
 
     pub(super) fn cancel_recovery_if_void(&mut self, number: usize) {
