@@ -200,6 +200,27 @@ pub fn make_unresponsive(view: &mut View, number: usize) {
     view.servers[number].agent = Known::Unknown("no answer".into());
 }
 
+/// Makes a server's files unreadable, as in an image without a shell.
+pub fn hide_disk(view: &mut View, number: usize) {
+    view.servers[number].disk = Known::Unknown("no shell".into());
+}
+
+/// Gives the cluster a marker, and runs convene on each server whose disk can be read.
+pub fn add_convene(view: &mut View) {
+    view.has_marker = Some(true);
+    for server in &mut view.servers {
+        if let Known::Is(disk) = &mut server.disk {
+            disk.has_convene = true;
+        }
+    }
+}
+
+/// Sets `bootstrap_expect` to 1 in the Pod template.
+pub fn set_expect_of_one(view: &mut View) {
+    let pod = &mut view.objects.spec_json["template"]["spec"];
+    pod["containers"][0]["args"] = json!(["agent", "-bootstrap-expect=1"]);
+}
+
 /// Scales the StatefulSet down, keeping the PVCs of the removed servers.
 pub fn scale(view: &mut View, replicas: usize) {
     (replicas..view.servers.len()).for_each(|number| stop(view, number, PodState::Missing));
@@ -272,6 +293,10 @@ pub fn join(servers: &[usize], to: usize) -> Action {
         servers: names(servers),
         to: ip(to),
     }
+}
+
+pub fn move_aside(number: usize) -> Action {
+    Action::MoveDataAside(name(number))
 }
 
 pub fn force_leader(server: usize, lost: &[usize]) -> Action {
@@ -388,6 +413,14 @@ impl TestRescue {
         self
     }
 
+    /// Records that `action` has failed in all of its attempts.
+    pub fn exhausted(&mut self, action: Action) -> &mut Self {
+        while !self.history.is_exhausted(&action) {
+            self.failed(action.clone(), ActionErrorKind::Other);
+        }
+        self
+    }
+
     pub fn plan(&self) -> Result<Vec<RescueStep>, Blocker> {
         self.assert_prints_no_secret();
         plan(&self.view, &self.request, &self.history)
@@ -455,6 +488,24 @@ pub fn outcome_of(view: &View, request: &RescueRequest) -> PlanOutcome {
 
 pub fn outcome(view: &View) -> PlanOutcome {
     outcome_of(view, &RescueRequest::default())
+}
+
+/// Modifies a view in a row of a table.
+pub type ViewChange = fn(&mut View);
+
+/// A description, a change to the view, the servers in `--lost`, and the expected outcome.
+pub type PlanCase<'a> = (&'a str, ViewChange, &'a [usize], PlanOutcome);
+
+/// Asserts the outcome of each case, ignoring the steps that save data.
+#[track_caller]
+pub fn assert_plans(view: &View, cases: &[PlanCase]) {
+    for (case, change, declared_lost, expected) in cases {
+        let mut outcome = outcome_of(&changed(view.clone(), change), &lost(declared_lost));
+        if let Ok(actions) = &mut outcome {
+            actions.retain(|action| !matches!(action, Action::Save(_) | Action::SaveStopped(_)));
+        }
+        assert_eq!(outcome, *expected, "{case}");
+    }
 }
 
 /// Returns the seconds until the rescue gives up without taking a step, and its blocker's `Needs`.

@@ -20,7 +20,7 @@ fn healthy_cluster_needs_no_steps() {
 fn saves_uncompressed_data_even_from_unresponsive_agents() {
     let mut view = changed(healthy(5), |view| isolate(view, &[4]));
     make_unresponsive(&mut view, 1);
-    view.servers[2].disk = Known::Unknown("no shell".into());
+    hide_disk(&mut view, 2);
     assert_eq!(outcome(&view), Ok(vec![save(&[0, 1, 3, 4]), join(&[4], 0)]));
     let StepCommand::Save(archives) = commands(&view, &save(&[0, 1])).remove(0) else {
         panic!()
@@ -28,6 +28,83 @@ fn saves_uncompressed_data_even_from_unresponsive_agents() {
     let files = Vec::from_iter(archives.iter().map(|it| it.file.to_str().unwrap()));
     assert_eq!(files, ["saved/consul-0.tar", "saved/consul-1.tar"]);
     assert!(archives[1].arguments.concat().contains("tar c -h raft"));
+}
+
+#[test]
+fn unreadable_disk_is_not_skipped_before_a_destructive_step() {
+    let mut view = changed(healthy(3), |view| crash(view, 1, ""));
+    hide_disk(&mut view, 2);
+    assert_eq!(
+        outcome_of(&view, &lost(&[1])),
+        Ok(vec![save(&[0, 2]), move_aside(1)])
+    );
+}
+
+#[test]
+fn emptied_server_is_saved_unless_it_follows_the_leader() {
+    for (leader, saved) in [(Some(socket(0)), &[0, 2][..]), (None, &[0, 1, 2])] {
+        let mut view = changed(healthy(3), |view| isolate(view, &[2]));
+        agent(&mut view, 1).leader = leader;
+        let outcome = TestRescue::of(&view).succeeded(move_aside(1)).outcome();
+        assert_eq!(outcome, Ok(vec![save(saved), join(&[2], 0)]));
+    }
+}
+
+#[test]
+fn lost_flag_applies_until_the_data_was_moved_aside() {
+    let view = changed(healthy(3), |view| crash(view, 1, ""));
+    let mut rescue = TestRescue::with(&view, &lost(&[1]));
+    rescue
+        .succeeded(save(&[0, 2]))
+        .failed(move_aside(1), ActionErrorKind::Other);
+    assert_eq!(rescue.outcome(), Ok(vec![move_aside(1)]));
+    // The server has replicated the leader's data, and has crashed again.
+    rescue.history.attempts.pop();
+    assert_eq!(rescue.succeeded(move_aside(1)).outcome(), Ok(vec![]));
+}
+
+#[test]
+fn step_is_repeated_only_after_it_has_failed_or_had_time_to_take_effect() {
+    let force = || force_leader(0, &[1, 2]);
+    let mut rescue = TestRescue::of(&two_disks_lost());
+    rescue
+        .succeeded(save(&[0]))
+        .failed(force(), ActionErrorKind::Other);
+    assert_eq!(rescue.wait().0, 0);
+    rescue.history.attempts.pop();
+    let (seconds, step) = rescue.succeeded(force()).wait();
+    assert_eq!((seconds, step.unwrap().action), (60, force()));
+}
+
+#[test]
+fn rescue_does_not_give_up_while_a_restarted_server_looks_broken() {
+    let mut rescue = TestRescue::of(&two_disks_lost());
+    rescue
+        .succeeded(save(&[0]))
+        .succeeded(force_leader(0, &[1, 2]));
+    crash(&mut rescue.view, 0, "");
+    let (seconds, result) = rescue.wait();
+    assert_eq!((seconds, result.unwrap_err().needs), (60, Needs::Operator));
+}
+
+#[test]
+fn rescue_stops_if_its_steps_never_end() {
+    let mut rescue = TestRescue::of(&two_disks_lost());
+    for number in 0..60 {
+        rescue
+            .history
+            .record_attempt(Action::Prune(name(number)), None, ago(10));
+    }
+    assert_eq!(rescue.next_step(), Err(Needs::Operator));
+}
+
+#[test]
+fn run_counts_as_read_only_until_it_attempts_a_change() {
+    let mut rescue = TestRescue::of(&two_disks_lost());
+    assert!(!rescue.history.is_read_only_so_far());
+    assert!(rescue.succeeded(save(&[0])).history.is_read_only_so_far());
+    rescue.failed(force_leader(0, &[1, 2]), ActionErrorKind::Other);
+    assert!(!rescue.history.is_read_only_so_far());
 }
 
 #[test]
@@ -61,6 +138,7 @@ fn loss_not_shown_in_initial_plan_requires_a_flag() {
         (&three_lost, &three_lost, None, Ok(())),
         (&three_lost, &four_lost, None, Err(Needs::Operator)),
         (&three_lost, &four_lost, lose_writes, Ok(())),
+        (&three_lost, &two_clusters(), None, Err(Needs::Operator)),
     ] {
         let mut rescue = TestRescue::with(initial_view, &allowing(consent));
         rescue.view = later_view.clone();

@@ -284,6 +284,32 @@ mod tests {
     }
 
     #[test]
+    fn split_is_merged_only_if_every_server_is_accounted_for() {
+        let merges = || Ok(merge_plan(&[0], &[], 1).unwrap().split_off(1));
+        let has_no_ids: ViewChange =
+            |it| (0..3).for_each(|number| agent(it, number).cluster_id = None);
+        #[rustfmt::skip]
+        assert_plans(&two_clusters(), &[
+            ("the marker would not record the merge", add_convene, &[], Err(Needs::Operator)),
+            ("a crashed server may have newer data", |it| crash(it, 2, ""), &[], Err(Needs::Operator)),
+            ("that data is declared lost", |it| crash(it, 2, ""), &[2], merges()),
+            ("an unresponsive server may lead", |it| make_unresponsive(it, 2), &[2], Err(Needs::Operator)),
+            ("an empty server is in neither cluster", |it| wipe_data(it, 2), &[], merges()),
+            ("the discarded files are unreadable", |it| hide_disk(it, 0), &[], Err(Needs::Connectivity)),
+            ("Connect is disabled", has_no_ids, &[], merges()),
+        ]);
+    }
+
+    /// The leader was queried first, so its log looks shorter than its follower's.
+    #[test]
+    fn data_is_copied_from_the_leader() {
+        let mut view = two_clusters();
+        (1..3).for_each(|number| agent(&mut view, number).leader = Some(socket(2)));
+        agent(&mut view, 1).last_log = Some((2, 101));
+        assert_eq!(outcome(&view), merge_plan(&[0], &[], 2));
+    }
+
+    #[test]
     fn operator_chooses_between_two_clusters_with_data() {
         let allow_smaller = allowing(Some(Consent::LoseSmallerCluster));
         for (stray_counts, main_counts, is_stray_smaller) in [

@@ -62,8 +62,8 @@ mod tests {
             assert_eq!(outcome_after(&view, roll_back(&[2])), expected);
         }
         assert_eq!(outcome_after(&view, Action::FixBootstrapExpect), Ok(()));
-        let pod = &mut view.objects.spec_json["template"]["spec"];
-        pod["containers"][0]["args"] = json!(["-bootstrap-expect=1"]);
+        set_expect_of_one(&mut view);
+        assert_eq!(outcome_after(&view, save(&[0])), Ok(()));
         assert_eq!(
             outcome_after(&view, Action::FixBootstrapExpect),
             Err(Needs::Operator)

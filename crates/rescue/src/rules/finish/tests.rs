@@ -1,6 +1,7 @@
 //! Tests the rules for a cluster that accepts writes again.
 
 use crate::fixtures::*;
+use crate::rules::health::SERF_FAILED;
 use convene_doctor::cluster::CatalogNode;
 
 #[test]
@@ -21,6 +22,94 @@ fn keeps_lost_voter_while_quorum_depends_on_its_replacement() {
     view.servers[2].node_id = Some(id(7));
     agent(&mut view, 0).members = None;
     assert_eq!(outcome(&view), Ok(vec![]));
+    // The second voter still has its data, but has lost contact with the leader.
+    let mut view = changed(healthy(3), |view| agent(view, 1).leader = None);
+    view.servers[2].node_id = Some(id(7));
+    assert_eq!(outcome(&view), Ok(vec![]));
+}
+
+#[test]
+fn full_disk_blocks_unless_its_server_can_be_emptied_beside_a_leader() {
+    let mut view = changed(healthy(3), |view| disk(view, 1).used_percent = Some(100));
+    agent(&mut view, 1).leader = None;
+    let no_leader: ViewChange = |it| {
+        (0..3).for_each(|number| agent(it, number).leader = None);
+        lose_disk(it, 2);
+    };
+    let is_isolated: ViewChange = |it| isolate(it, &[2]);
+    #[rustfmt::skip]
+    assert_plans(&view, &[
+        ("declared lost", |_| (), &[1], Ok(vec![move_aside(1)])),
+        ("not declared lost", is_isolated, &[], Ok(vec![])),
+        ("no leader", no_leader, &[1], Ok(vec![])),
+    ]);
+}
+
+/// Returns the catalog's entries for the first `count` servers.
+fn catalog(count: usize) -> Option<Vec<CatalogNode>> {
+    let node = |number| CatalogNode {
+        id: id(number),
+        node: name(number),
+        address: ip(number).to_string(),
+    };
+    Some((0..count).map(node).collect())
+}
+
+/// Makes the leader's gossip pool list server 2 as failed.
+fn list_as_failed(view: &mut View) {
+    agent(view, 0).members.as_mut().unwrap()[2].status = SERF_FAILED;
+}
+
+#[test]
+fn cleanup_spares_what_is_not_known_to_be_stale() {
+    let has_pending_recovery: ViewChange = |it| {
+        add_convene(it);
+        disk(it, 1).has_peers_json = true;
+    };
+    let has_failed: ViewChange = |it| {
+        list_as_failed(it);
+        stop(it, 2, PodState::NodeUnreachable);
+        it.servers[2].storage = Storage::Volume;
+    };
+    #[rustfmt::skip]
+    assert_plans(&healthy(3), &[
+        ("convene cancels its own recovery", has_pending_recovery, &[], Ok(vec![])),
+        ("the catalog is current", |it| agent(it, 0).catalog = catalog(3), &[], Ok(vec![])),
+        ("a failed server may return", has_failed, &[], Ok(vec![])),
+        ("it is declared lost", has_failed, &[2], Ok(vec![Action::Prune(name(2))])),
+    ]);
+}
+
+#[test]
+fn acl_reset_is_planned_only_after_replacing_servers_and_without_a_token() {
+    let force = || force_leader(0, &[1, 2]);
+    let merge = Action::MergeSplit {
+        servers: names(&[2]),
+        to_suspend: Vec::new(),
+        source: name(0),
+    };
+    type RescueChange = fn(&mut TestRescue);
+    let has_failed: RescueChange =
+        |it| _ = it.failed(force_leader(0, &[1, 2]), ActionErrorKind::Other);
+    #[rustfmt::skip]
+    let cases: [(_, _, RescueChange, _); 6] = [
+        ("a forced leader", force(), |_| (), true),
+        ("a merge", merge, |_| (), true),
+        ("a failed attempt", save(&[0]), has_failed, false),
+        ("the operator has a token", force(), |it| it.request.has_token = true, false),
+        ("the rescue has created one", force(), |it| _ = it.succeeded(Action::NewToken), false),
+        ("convene cleans up", force(), |it| add_convene(&mut it.view), false),
+    ];
+    for (case, action, change, expected) in cases {
+        let view = changed(healthy(3), |view| agent(view, 0).is_write_denied = true);
+        let mut rescue = TestRescue::of(&view);
+        change(rescue.succeeded(action));
+        assert_eq!(
+            rescue.outcome() == Ok(vec![Action::NewToken]),
+            expected,
+            "{case}"
+        );
+    }
 }
 
 #[test]
@@ -66,6 +155,8 @@ fn a_snapshot_is_restored_last_and_only_once() {
         outcome_of(&two_disks_lost(), &request),
         outcome(&two_disks_lost())
     );
+    let one_is_unready = changed(healthy(3), |view| view.servers[1].is_ready = false);
+    assert_eq!(outcome_of(&one_is_unready, &request), Ok(vec![]));
     let (view, mut history) = (healthy(3), RescueHistory::default());
     assert_eq!(
         outcome_of(&view, &request),
@@ -103,30 +194,43 @@ fn a_snapshot_is_restored_last_and_only_once() {
 
 #[test]
 fn healthy_only_if_applications_can_use_every_server() {
-    let problem_count_after = |change: fn(&mut View)| {
-        health_problems(&changed(healthy(3), change), &RescueHistory::default()).len()
-    };
-    assert_eq!(
-        problem_count_after(|view| view.servers[1].is_ready = false),
-        1
-    );
-    // The leader's log ends at index 100. A longer log has diverged, but a shorter one only lags.
-    assert_eq!(
-        problem_count_after(|view| agent(view, 1).last_log = Some((2, 145))),
-        1
-    );
-    assert_eq!(
-        problem_count_after(|view| agent(view, 1).last_log = Some((2, 55))),
-        0
-    );
-    assert_eq!(
-        problem_count_after(|view| disk(view, 1).used_percent = Some(100)),
-        1
-    );
-    assert_eq!(
-        problem_count_after(|view| stop(view, 1, PodState::Unscheduled(String::new()))),
-        0
-    );
+    let is_terminating: ViewChange =
+        |it| it.servers[1].state = PodState::Transitioning(String::new());
+    // The leader's log ends at index 100.
+    #[rustfmt::skip]
+    let cases: [(_, ViewChange, _); 10] = [
+        ("not ready", |it| it.servers[1].is_ready = false, 1),
+        ("terminating", is_terminating, 1),
+        ("it commits nothing", |it| agent(it, 1).commits_writes = None, 1),
+        ("diverged", |it| agent(it, 1).last_log = Some((2, 145)), 1),
+        ("lagging", |it| agent(it, 1).last_log = Some((2, 55)), 0),
+        ("a full disk", |it| disk(it, 1).used_percent = Some(100), 1),
+        ("unscheduled", |it| stop(it, 1, PodState::Unscheduled(String::new())), 0),
+        ("failed in gossip", list_as_failed, 1),
+        ("missing from the catalog", |it| agent(it, 0).catalog = catalog(2), 1),
+        ("in the catalog", |it| agent(it, 0).catalog = catalog(3), 0),
+    ];
+    for (case, change, expected) in cases {
+        let problems = health_problems(&changed(healthy(3), change), &RescueHistory::default());
+        assert_eq!(problems.len(), expected, "{case}: {problems:?}");
+    }
+}
+
+#[test]
+fn corrected_template_must_reach_every_pod_that_kubernetes_updates() {
+    #[rustfmt::skip]
+    let cases: [(_, _, ViewChange, _); 4] = [
+        ("a rollout", Action::FixBootstrapExpect, |_| (), 1),
+        ("the user's own rollout", save(&[0]), |_| (), 0),
+        ("OnDelete", Action::FixBootstrapExpect, |it| it.rollout.is_on_delete = true, 0),
+        ("a partition", Action::FixBootstrapExpect, |it| it.rollout.has_partition = true, 0),
+    ];
+    for (case, action, change, expected) in cases {
+        let mut view = changed(healthy(3), change);
+        view.servers[0].revision = Some("old".into());
+        let problems = health_problems(&view, &TestRescue::of(&view).succeeded(action).history);
+        assert_eq!(problems.len(), expected, "{case}");
+    }
 }
 
 /// The fixture is the annotation as the first release wrote it. It must round-trip unchanged, so
@@ -163,6 +267,12 @@ fn followers_that_cannot_forward_requests_restart_one_at_a_time() {
     }
     let expected = vec![save(&[0, 1, 2]), Action::Restart(names(&[1]))];
     assert_eq!(outcome(&view), Ok(expected));
+    let restarts_second = || Ok(vec![Action::Restart(names(&[2]))]);
+    #[rustfmt::skip]
+    assert_plans(&view, &[
+        ("the first would lose its data", |it| it.servers[1].storage = Storage::Container, &[], restarts_second()),
+        ("the first may only lack gossip", |it| agent(it, 1).members = None, &[], restarts_second()),
+    ]);
     // The quorum needs the second follower until the first is back.
     make_unresponsive(&mut view, 1);
     assert_eq!(outcome(&view), Ok(vec![]));

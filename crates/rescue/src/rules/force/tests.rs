@@ -1,8 +1,9 @@
-//! Tests when a leader is forced, and which servers are first fenced, that is, kept from starting
-//! with their old data.
+//! Tests when a leader is forced, and which server is chosen.
+
+mod fencing;
+mod new_cluster;
 
 use crate::fixtures::*;
-use convene_kubernetes::ownership::MarkerOwnership;
 
 #[test]
 fn forces_leader_immediately_if_majority_is_provably_lost() {
@@ -30,6 +31,78 @@ fn never_forces_leader_while_a_majority_may_exist() {
         lose_disk(view, 2);
     });
     assert_eq!(gives_up(with_unknown_data), (2, Needs::Operator));
+}
+
+#[test]
+fn never_forces_leader_while_the_surviving_logs_list_a_majority() {
+    assert_eq!(
+        outcome(&changed(leaderless(3), |view| crash(view, 2, ""))),
+        Ok(vec![])
+    );
+    // The lost server has the newest log, with a removal that was never committed.
+    let view = changed(leaderless(3), |view| {
+        agent(view, 2).last_log = Some((2, 101));
+        set_voters(agent(view, 2), &[0, 2]);
+    });
+    assert_eq!(outcome_of(&view, &lost(&[2])), Ok(vec![]));
+}
+
+#[test]
+fn never_forces_a_leader_that_could_not_restart_as_one() {
+    #[rustfmt::skip]
+    assert_plans(&two_disks_lost(), &[
+        ("its data is not on a volume", |it| it.servers[0].storage = Storage::Container, &[], Err(Needs::Operator)),
+        ("its node ID is unknown", |it| it.servers[0].node_id = None, &[], Err(Needs::Operator)),
+        ("its files are unreadable", |it| hide_disk(it, 0), &[], Err(Needs::Connectivity)),
+    ]);
+}
+
+#[test]
+fn waits_for_a_scaled_down_server_that_still_has_a_pod() {
+    let mut view = leaderless(4);
+    scale(&mut view, 3);
+    (1..3).for_each(|number| lose_disk(&mut view, number));
+    set_voters(agent(&mut view, 0), &[0, 1, 2]);
+    view.outside_replica_range[0].state = PodState::Transitioning("is terminating".into());
+    assert_eq!(outcome(&view), Err(Needs::Time));
+    // Its PVC cannot be deleted yet.
+    let force_plan = vec![save(&[0]), force_leader(0, &[1, 2, 3])];
+    assert_eq!(outcome_of(&view, &lost(&[3])), Ok(force_plan));
+}
+
+/// With the voter's name, `--lost` would also discard the data of its replacement.
+#[test]
+fn replaced_voter_is_declared_lost_by_its_node_id() {
+    let mut view = changed(leaderless(3), |view| lose_disk(view, 2));
+    (view.servers[1].node_id, view.servers[1].addresses) = (Some(id(11)), vec![ip(11)]);
+    for number in [0, 1] {
+        agent(&mut view, number).members = None;
+    }
+    assert!(
+        advice(&view).ends_with(&format!("--lost={}", id(1))),
+        "{}",
+        advice(&view)
+    );
+}
+
+#[test]
+fn voter_is_chosen_over_the_copies_of_its_log() {
+    let mut view = leaderless(3);
+    for number in 0..2 {
+        // With equal logs, the lowest node ID would win.
+        let server = &mut view.servers[number];
+        (server.node_id, server.addresses) = (Some(format!("-{number}")), vec![ip(number + 10)]);
+    }
+    (0..3).for_each(|number| agent(&mut view, number).members = None);
+    let request = RescueRequest {
+        lost: [id(0), id(1)].into(),
+        ..RescueRequest::default()
+    };
+    let actions = outcome_of(&changed(view, add_convene), &request);
+    assert_eq!(
+        actions,
+        Ok(vec![save(&[0, 1, 2]), force_leader(2, &[0, 1])])
+    );
 }
 
 #[test]
@@ -66,68 +139,6 @@ fn forces_newest_log_after_fencing_older_ones() {
 }
 
 #[test]
-fn data_declared_lost_is_fenced_first() {
-    let fencing_calls = |state: PodState| {
-        let mut view = changed(leaderless(3), |view| lose_disk(view, 2));
-        stop(&mut view, 1, state);
-        assert_eq!(outcome(&view), Err(Needs::Operator));
-        let actions = outcome_of(&view, &lost(&[1])).unwrap();
-        assert_eq!(
-            (&actions[0], &actions[2]),
-            (&save(&[0]), &force_leader(0, &[1, 2]))
-        );
-        kubectl_calls(&view, &actions[1])
-    };
-    let helper_pod_calls = fencing_calls(PodState::Down("crashes".into()));
-    assert!(
-        helper_pod_calls[0].starts_with("create ")
-            && helper_pod_calls[2].starts_with("delete pod consul-1 ")
-    );
-    let replace_disk_calls = fencing_calls(PodState::NodeUnreachable);
-    assert!(
-        replace_disk_calls[0].starts_with("patch pv pv-1 ")
-            && replace_disk_calls[0].contains("Retain")
-    );
-    assert!(replace_disk_calls[1].starts_with("delete pvc data-consul-1 "));
-}
-
-#[test]
-fn never_forces_leader_if_other_data_cannot_be_fenced() {
-    let mut view = changed(leaderless(3), |view| lose_disk(view, 2));
-    stop(&mut view, 1, PodState::NodeUnreachable);
-    view.servers[1].storage = Storage::Volume;
-    assert_eq!(outcome_of(&view, &lost(&[1])), Err(Needs::Operator));
-    // The server's Pod has since started on another node.
-    wipe_data(&mut view, 1);
-    view.servers[1].state = PodState::Running;
-    let force_plan = vec![save(&[0]), force_leader(0, &[1, 2])];
-    assert_eq!(outcome_of(&view, &lost(&[1])), Ok(force_plan));
-}
-
-#[test]
-fn never_empties_a_server_while_other_data_is_unknown() {
-    let mut view = changed(healthy(5), |view| crash(view, 1, ""));
-    let move_aside_plan = vec![save(&[0, 2, 3, 4]), Action::MoveDataAside(name(1))];
-    assert_eq!(outcome_of(&view, &lost(&[1])), Ok(move_aside_plan));
-    crash(&mut view, 2, "");
-    assert_eq!(outcome_of(&view, &lost(&[1])), Err(Needs::Operator));
-    // With OrderedReady, Kubernetes would not recreate server 2's Pod until the crashing server 1
-    // is ready, so the rescue creates that Pod itself.
-    stop(&mut view, 2, PodState::Missing);
-    let create_pod_plan = vec![save(&[0, 3, 4]), Action::CreatePod(name(2))];
-    assert_eq!(outcome_of(&view, &lost(&[1])), Ok(create_pod_plan));
-}
-
-#[test]
-fn waits_for_an_election_before_fencing_responsive_servers() {
-    let (mut view, request) = (leaderless(3), lost(&[1, 2]));
-    agent(&mut view, 2).last_log = Some((2, 99));
-    assert_eq!(TestRescue::with(&view, &request).wait().0, 30);
-    let oldest_first = [2, 1].map(|number| Action::MoveDataAside(name(number)));
-    assert_eq!(outcome_of(&view, &request).unwrap()[1..3], oldest_first);
-}
-
-#[test]
 fn external_voter_is_presumed_alive_until_declared_lost() {
     let view = changed(two_disks_lost(), |view| {
         set_voters(agent(view, 0), &[0, 1, 2, 9])
@@ -144,105 +155,6 @@ fn external_voter_is_presumed_alive_until_declared_lost() {
 }
 
 #[test]
-fn never_empties_a_server_that_would_bootstrap_alone() {
-    let mut view = changed(healthy(3), |view| crash(view, 1, ""));
-    let move_aside_plan = vec![save(&[0, 2]), Action::MoveDataAside(name(1))];
-    assert_eq!(outcome_of(&view, &lost(&[1])), Ok(move_aside_plan));
-    view.servers[0].settings.bootstraps_alone = true;
-    assert_eq!(outcome_of(&view, &lost(&[1])), Err(Needs::Operator));
-}
-
-#[test]
-fn possibly_unmounted_disk_is_fenced_or_warned_about() {
-    let (mut view, request) = (leaderless(3), lost(&[1, 2]));
-    (1..3).for_each(|number| wipe_data(&mut view, number));
-    let force_reason = |view: &View| {
-        let steps = plan(view, &request, &RescueHistory::default());
-        steps.unwrap().pop().unwrap().reason
-    };
-    let (unfenced_plan, unfenced_reason) = (
-        vec![save(&[0]), force_leader(0, &[1, 2])],
-        force_reason(&view),
-    );
-    assert_eq!(outcome_of(&view, &request), Ok(unfenced_plan));
-    for server in &mut view.servers[1..] {
-        claim(server).is_replaceable = true;
-    }
-    let replace_disks = [1, 2].map(|number| Action::ReplaceDisk(name(number)));
-    assert_eq!(outcome_of(&view, &request).unwrap()[1..3], replace_disks);
-    assert!(
-        unfenced_reason.contains("consul-1, consul-2") && !force_reason(&view).contains("consul-1")
-    );
-    // PVCs beyond the replica count are replaced too.
-    let scaled = changed(leaderless(3), |view| scale(view, 1));
-    assert_eq!(outcome_of(&scaled, &request).unwrap()[1..3], replace_disks);
-}
-
-#[test]
-fn corrupt_data_of_all_servers_is_saved_and_moved_aside_if_declared_lost() {
-    for size in [1, 3] {
-        let all = Vec::from_iter(0..size);
-        let mut view = leaderless(size);
-        for number in 0..size {
-            crash(&mut view, number, "failed to load any existing snapshots");
-            view.servers[number].settings.bootstraps_alone = size == 1;
-        }
-        let saves = all.iter().map(|number| save_stopped(*number));
-        let moves = all
-            .iter()
-            .map(|number| Action::MoveDataAside(name(*number)));
-        assert_eq!(
-            outcome_of(&view, &lost(&all)),
-            Ok(saves.chain(moves).collect())
-        );
-        assert_eq!(outcome_of(&view, &lost(&all[1..])), Err(Needs::Operator));
-
-        let with_backup = RescueRequest {
-            restore: Some("backup.snap".into()),
-            ..RescueRequest::default()
-        };
-        let refusal = TestRescue::with(&view, &with_backup).plan().unwrap_err();
-        let flag = format!("--lost={}", names(&all).join(","));
-        assert!(refusal.advice.ends_with(&flag), "{refusal:?}");
-        assert!(!advice(&view).contains("--lost"));
-    }
-}
-
-#[test]
-fn servers_that_are_only_unreachable_keep_their_data() {
-    let mut view = healthy(3);
-    crash(&mut view, 0, "");
-    (1..3).for_each(|number| make_unresponsive(&mut view, number));
-    assert_eq!(
-        outcome_of(&view, &lost(&[0, 1, 2])),
-        Err(Needs::Connectivity)
-    );
-}
-
-#[test]
-fn deletes_marker_only_if_all_volumes_are_declared_lost() {
-    let mut view = leaderless(3);
-    view.has_marker = Some(true);
-    for number in 0..3 {
-        wipe_data(&mut view, number);
-        make_unresponsive(&mut view, number);
-        view.servers[number].lacks_agent = true;
-        (
-            disk(&mut view, number).has_raft_dir,
-            disk(&mut view, number).has_convene,
-        ) = (false, true);
-    }
-    assert_eq!(outcome(&view), Err(Needs::Operator));
-    assert_eq!(outcome_of(&view, &lost(&[0, 1])), Err(Needs::Operator));
-    assert_eq!(
-        outcome_of(&view, &lost(&[0, 1, 2])),
-        Ok(vec![Action::RemoveMarker])
-    );
-    view.objects.marker_ownership = Some(MarkerOwnership::Mixed);
-    assert_eq!(outcome_of(&view, &lost(&[0, 1, 2])), Err(Needs::Operator));
-}
-
-#[test]
 fn servers_on_pvcs_of_an_earlier_cluster_are_not_started() {
     let mut view = leaderless(5);
     scale(&mut view, 3);
@@ -255,14 +167,6 @@ fn servers_on_pvcs_of_an_earlier_cluster_are_not_started() {
     // This PVC is newer than server 0's data. Its server may have joined the cluster while server 0
     // was reachable by gossip but received no log entries.
     claim(&mut view.outside_replica_range[0]).created = ago(DAY);
-    assert_eq!(outcome(&view), Err(Needs::Operator));
-}
-
-#[test]
-fn never_restarts_a_server_whose_data_is_not_on_a_volume() {
-    let view = changed(two_disks_lost(), |view| {
-        view.servers[0].storage = Storage::Container
-    });
     assert_eq!(outcome(&view), Err(Needs::Operator));
 }
 

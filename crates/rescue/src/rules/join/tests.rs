@@ -68,6 +68,44 @@ fn join_is_lossless_only_for_a_prefix_of_the_leaders_log() {
 }
 
 #[test]
+fn join_without_a_leader_is_unverified_while_a_log_is_unread() {
+    let mut view = changed(leaderless(3), |view| isolate(view, &[0, 1]));
+    crash(&mut view, 2, "");
+    assert!(matches!(last_step_loss(&view), Loss::Unverified(_)));
+}
+
+#[test]
+fn empty_server_in_a_voters_place_counts_toward_an_older_log() {
+    // Server 0 has the older log, and server 1 is empty and already in the pool of server 2.
+    for (empty_address, is_lossless) in [(1, false), (11, true)] {
+        let mut view = changed(leaderless(3), |view| lose_disk(view, 1));
+        view.servers[1].addresses = vec![ip(empty_address)];
+        isolate(&mut view, &[0]);
+        agent(&mut view, 2).last_log = Some((2, 105));
+        let members = agent(&mut view, 2).members.as_mut().unwrap();
+        members[1].addr = ip(empty_address).to_string();
+        members.remove(0);
+        assert_eq!(
+            last_step_loss(&view) == Loss::Nothing,
+            is_lossless,
+            "{empty_address}"
+        );
+    }
+}
+
+#[test]
+fn leader_is_not_joined_by_data_that_could_replace_its_own() {
+    let mut view = changed(healthy(3), |view| isolate(view, &[2]));
+    agent(&mut view, 2).leader = None;
+    #[rustfmt::skip]
+    assert_plans(&view, &[
+        ("an older log", |_| (), &[], Ok(vec![join(&[2], 0)])),
+        ("a newer log", |it| agent(it, 2).last_log = Some((3, 100)), &[], Ok(vec![])),
+        ("declared lost", |_| (), &[2], Ok(vec![move_aside(2)])),
+    ]);
+}
+
+#[test]
 fn servers_with_data_of_one_cluster_are_joined() {
     let mut view = changed(leaderless(3), |view| isolate(view, &[0, 1, 2]));
     assert_eq!(outcome(&view), Ok(vec![save(&[0, 1, 2]), join(&[0, 1], 2)]));
@@ -123,9 +161,22 @@ fn moves_aside_only_an_unconfigured_minority_gossip_key() {
     set_log(&mut view, 2, &[(5, refusal)]);
     let move_aside = Action::MoveKeyringAside(name(2));
     assert_eq!(outcome(&view), Ok(vec![save(&[0, 1, 2]), move_aside]));
-    // No keyring is moved aside if the key is configured, or if most servers use it.
+    // The keys have caused no rejection, as while encryption is being rolled out.
+    let mut rescue = TestRescue::of(&changed(view.clone(), |view| set_log(view, 2, &[])));
+    rescue
+        .succeeded(save(&[0, 1, 2]))
+        .failed(join(&[2], 0), ActionErrorKind::Other);
+    assert_eq!(rescue.outcome(), Ok(vec![join(&[2], 0)]));
+    rescue.failed(join(&[2], 0), ActionErrorKind::GossipKey);
+    assert_eq!(
+        rescue.outcome(),
+        Ok(vec![Action::MoveKeyringAside(name(2))])
+    );
+    // No keyring is moved aside if the key is configured, if a restart would lose the data, or if
+    // most servers use the key.
     for change in [
-        (|view| view.servers[2].settings.gossip_key = Some(KeyId::of("a"))) as fn(&mut View),
+        (|view| view.servers[2].settings.gossip_key = Some(KeyId::of("a"))) as ViewChange,
+        |view| view.servers[2].storage = Storage::Container,
         |view| {
             (0..3).for_each(|number| {
                 disk(view, number).keyring = Vec::from_iter((number < 2).then(|| KeyId::of("a")))
@@ -169,8 +220,10 @@ fn retired_gossip_key_is_moved_aside_and_never_shared() {
 
 #[test]
 fn keyring_stays_unless_a_restart_is_known_to_fix_it() {
-    type Change = fn(&mut View);
-    let cases: [(&str, Change); 7] = [
+    let cases: [(&str, ViewChange); 8] = [
+        ("its log is newer than the leader's", |view| {
+            agent(view, 2).last_log = Some((3, 100))
+        }),
         ("the old key is configured", |view| {
             view.servers[2].settings.gossip_key = Some(KeyId::of("old"))
         }),

@@ -218,4 +218,39 @@ fn advises_an_election_for_a_server_crashing_on_peers_json() {
     let panic = "panic: failed to decode request: unexpected EOF";
     let view = changed(two_disks_lost(), |view| crash(view, 0, panic));
     assert!(advice(&view).contains(ELECTION_ADVICE));
+    // The crash blocks nothing if the data is declared lost, or if the others have a leader.
+    let moves_aside = outcome_of(&view, &lost(&[0])).unwrap().pop();
+    assert_eq!(moves_aside, Some(move_aside(0)));
+    assert_eq!(
+        outcome(&changed(healthy(3), |view| crash(view, 1, panic))),
+        Ok(vec![])
+    );
+}
+
+#[test]
+fn only_the_init_container_depends_on_memory_for_a_log_copy() {
+    let init = json!([{"name": "convene", "command": ["/convene", "init"]}]);
+    for (init_containers, memory, needs_agent_snapshot) in [
+        (&Value::Null, LOW_MEMORY, false),
+        (&init, LOW_MEMORY, true),
+        (
+            &init,
+            Some(ContainerMemory {
+                limit: 9000 * MB,
+                used: MB,
+            }),
+            false,
+        ),
+    ] {
+        let mut view = changed(with_consul_1_22(two_disks_lost()), add_convene);
+        view.objects.pod_spec.init_containers = typed(init_containers.clone());
+        disk(&mut view, 0).memory = memory;
+        let mut expected = Vec::from_iter(needs_agent_snapshot.then(snapshot_running_agent));
+        expected.push(force_leader(0, &[1, 2]));
+        assert_eq!(
+            rescue_after_save(&view, 0).outcome(),
+            Ok(expected),
+            "{init_containers}"
+        );
+    }
 }

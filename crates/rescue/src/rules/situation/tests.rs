@@ -109,6 +109,25 @@ fn lost_flag_does_not_apply_to_data_received_later() {
 }
 
 #[test]
+fn no_cluster_is_bootstrapped_while_data_declared_lost_is_running() {
+    let mut view = two_disks_lost();
+    isolate(&mut view, &[0, 1, 2]);
+    assert_eq!(outcome_of(&view, &lost(&[0])), Err(Needs::Operator));
+}
+
+#[test]
+fn backup_is_no_reason_to_declare_unreachable_servers_lost() {
+    let mut view = healthy(3);
+    (0..3).for_each(|number| make_unresponsive(&mut view, number));
+    let with_backup = RescueRequest {
+        restore: Some("backup.snap".into()),
+        ..RescueRequest::default()
+    };
+    let refusal = TestRescue::with(&view, &with_backup).plan().unwrap_err();
+    assert!(!refusal.advice.contains("--lost"), "{refusal:?}");
+}
+
+#[test]
 fn lost_flag_is_not_suggested_for_a_crash_with_a_known_cause() {
     let suggests_lost = |mut view: View, change: fn(&mut View, usize)| {
         let down_servers = if view.accepts_writes() { 2..3 } else { 1..3 };

@@ -80,6 +80,79 @@ fn scales_up_only_to_start_voters() {
         set_voters(agent(view, 0), &[0, 3, 4]);
     });
     assert_eq!(outcome(&non_voters_between), Err(Needs::Operator));
+    let mut non_voters_beyond = changed(leaderless(5), |view| scale(view, 1));
+    set_voters(agent(&mut non_voters_beyond, 0), &[0, 1, 2]);
+    assert_eq!(
+        outcome(&non_voters_beyond).unwrap().pop(),
+        Some(Action::Scale(3))
+    );
+}
+
+#[test]
+fn starts_nothing_that_is_not_needed_or_may_be_stale() {
+    const OFFLINE: &str = "refusing to rejoin cluster";
+    let has_recovered: ViewChange = |it| {
+        set_log(it, 1, &[(5, "recovery failed to parse peers.json")]);
+    };
+    let is_unscheduled: ViewChange =
+        |it| stop(it, 1, PodState::Unscheduled("anti-affinity".into()));
+    let is_sealed: ViewChange = |it| {
+        set_log(
+            it,
+            1,
+            &[(5, "failed to commit logs: error=\"segment is sealed\"")],
+        );
+        disk(it, 1).free = Some(80 * MB);
+        agent(it, 1).leader = None;
+    };
+    #[rustfmt::skip]
+    assert_plans(&healthy(3), &[
+        ("the agent has started since", has_recovered, &[], Ok(vec![])),
+        ("offline, and declared lost", |it| crash(it, 1, OFFLINE), &[1], Ok(vec![move_aside(1)])),
+        ("sealed, and declared lost", is_sealed, &[1], Ok(vec![move_aside(1)])),
+        ("a missing Pod", |it| stop(it, 1, PodState::Missing), &[], Ok(vec![])),
+        ("an unscheduled Pod", is_unscheduled, &[], Ok(vec![])),
+    ]);
+    // The leader has not yet noticed the scale-down.
+    assert_eq!(
+        outcome(&changed(healthy(3), |view| scale(view, 1))),
+        Ok(vec![])
+    );
+}
+
+#[test]
+fn new_cluster_is_scaled_up_only_if_no_volume_can_have_data() {
+    let mut view = changed(leaderless(3), |view| scale(view, 0));
+    view.outside_replica_range.remove(0);
+    assert_eq!(outcome(&view), Err(Needs::Operator));
+    view.outside_replica_range.clear();
+    view.objects.claims = Known::Is(Vec::new());
+    #[rustfmt::skip]
+    assert_plans(&view, &[
+        ("there is no PVC", |_| (), &[], Ok(vec![Action::Scale(3)])),
+        ("the PVCs cannot be listed", |it| it.objects.claims = Known::default(), &[], Ok(vec![Action::Scale(1)])),
+        ("the volumes are not PVCs", |it| it.has_claim_templates = false, &[], Ok(vec![Action::Scale(1)])),
+    ]);
+}
+
+#[test]
+fn pod_is_not_bound_to_a_node_that_may_lack_its_data() {
+    let mut view = changed(leaderless(3), |view| lose_disk(view, 1));
+    stop(
+        &mut view,
+        2,
+        PodState::Unscheduled("topology spread".into()),
+    );
+    let bind = Action::BindPod {
+        server: name(2),
+        node: "node-0".into(),
+    };
+    #[rustfmt::skip]
+    assert_plans(&view, &[
+        ("a network volume", |_| (), &[], Ok(vec![bind])),
+        ("an unbound PVC", |it| claim(&mut it.servers[2]).volume = None, &[], Err(Needs::Operator)),
+        ("a hostPath volume", |it| it.servers[2].storage = Storage::Volume, &[], Err(Needs::Operator)),
+    ]);
 }
 
 #[test]
