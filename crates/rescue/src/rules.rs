@@ -12,6 +12,8 @@
 //!   also continues without saving an unreadable disk.
 //! - The data on PVCs left over from a scale-down counts as stale, unless the survivor still lists
 //!   their servers as Raft peers or has an older disk than they do.
+//! - If an agent starts while its disk is unmounted and then crashes, `--lost` moves only the
+//!   directory of that start aside. The real disk is not fenced.
 //! - While a Pod is slow to start, no rollout is reverted, and only the disks in `--lost` are lost.
 
 mod finish;

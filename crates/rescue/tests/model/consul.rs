@@ -125,8 +125,10 @@ impl RescueWorld {
     pub fn form(&mut self, servers: &[usize]) {
         let mut formed = SimDisk {
             cluster: self.number(),
+            recoveries: self.recoveries,
             ..SimDisk::default()
         };
+        self.is_cluster_in_marker = true;
         let peers = servers.iter().map(|at| self.peer(*at, true));
         formed.raft.bootstrap(peers);
         for at in servers {

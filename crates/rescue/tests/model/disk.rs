@@ -41,9 +41,10 @@ impl SimDisk {
         };
     }
 
+    /// Renames the `raft` directory, which exists once an agent has started on this disk.
     pub fn set_aside(&mut self) {
         self.replace_raft(Self::default());
-        self.has_pre_rescue_raft_dir = true;
+        self.has_pre_rescue_raft_dir = self.id != 0;
     }
 
     /// Counts the KV entries. Even-numbered writes are KV entries, and the others register

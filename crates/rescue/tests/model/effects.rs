@@ -15,6 +15,9 @@ impl RescueWorld {
         match action {
             Action::Save(servers) => {
                 for at in servers.iter().map(|it| ordinal(it)) {
+                    if self.servers[at].is_disk_hidden() {
+                        return false;
+                    }
                     saved[at] = Some(self.disk(at).clone());
                 }
             }
@@ -65,6 +68,7 @@ impl RescueWorld {
             Action::ForceLeader { server, .. } => self.force_leader(ordinal(server)),
             // The new cluster has a different ID, so convene refuses to start earlier data.
             Action::RemoveMarker => {
+                self.is_cluster_in_marker = false;
                 self.recoveries += 1;
                 self.servers.iter_mut().for_each(|it| it.unmounted = None);
             }

@@ -163,7 +163,10 @@ impl RescueWorld {
                 self.servers[at].stop()
             }
             ServerFault::AntiAffinity | ServerFault::Pending => self.delete_pod(at),
-            ServerFault::KubeletOff | ServerFault::Slow | ServerFault::PortClosed => {}
+            ServerFault::KubeletOff
+            | ServerFault::Slow
+            | ServerFault::PortClosed
+            | ServerFault::ExecFails => {}
         }
     }
 

@@ -24,8 +24,9 @@
 //! succeeds or has no effect. Only `MergeSplit` changes servers one at a time. Addresses are never
 //! reused by another server. A disk does not come back once its server has joined with an empty
 //! directory. Servers with convene follow a simplified version of its rules, in which the cluster
-//! marker is the fence. The catalog, gossip keys, full disks, snapshot restores and the correction
-//! of `bootstrap_expect=1` are not modeled: the tests in `src/rules` cover them.
+//! marker is the fence. The catalog, gossip keys, full disks, snapshot restores, terminating Pods,
+//! refused consent, clusters that only partly run convene and the correction of
+//! `bootstrap_expect=1` are not modeled: the tests in `src` cover them.
 
 // Clippy allows panics only in `#[test]` functions, but test helpers need them too.
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing)]
@@ -106,7 +107,7 @@ fn rescued(events: &[WorldEvent], lost_servers: LostServers) -> Vec<Move> {
 #[test]
 fn rescue_upholds_all_properties() {
     let mut counts: BTreeMap<String, u32> = BTreeMap::new();
-    let rare = generate(schedule::rare_moves).take(schedules(1200) / 3);
+    let rare = generate(schedule::rare_moves).take(schedules(1200) / 2);
     for (setup, moves) in rare.chain(generate(schedule::moves).take(schedules(1200))) {
         let (end, mut reached) = run(setup, RuleSet::Production, &moves);
         match end {
@@ -137,6 +138,7 @@ fn rescue_upholds_all_properties() {
         "MoveDataAside",
         "ReplaceDisk",
         "ForceLeader",
+        "RemoveMarker",
         "RemovePeer",
         "NewToken",
         "Reverted",
@@ -144,6 +146,7 @@ fn rescue_upholds_all_properties() {
         "Healthy",
         "Stop(Operator)",
         "Stop(Time)",
+        "Stop(Connectivity)",
     ] {
         assert!(counts.contains_key(kind), "no schedule reaches {kind}");
     }
@@ -370,6 +373,21 @@ fn data_declared_lost_can_come_back_during_fencing() {
         end,
         Err(TrialEnd::Limitation(Limitation::ReturnedBeforeFence))
     );
+}
+
+#[test]
+fn unmounted_disk_is_fenced_unless_its_agent_has_started_and_crashed() {
+    let limitation = TrialEnd::Limitation(Limitation::MovedWrongDirectory);
+    for (start, expected) in [(vec![], Ok(())), (vec![Kubelet], Err(limitation))] {
+        let crash = Inject(ServerFault::Crashes, vec![1, 2]);
+        let events = [vec![Unmount(vec![1, 2])], start, vec![crash, Kubelet]].concat();
+        let (end, _) = run(
+            PLAIN,
+            RuleSet::Production,
+            &rescued(&events, LostServers::Empty),
+        );
+        assert_eq!(end, expected);
+    }
 }
 
 #[test]

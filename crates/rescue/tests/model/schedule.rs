@@ -5,7 +5,7 @@ use super::events::WorldEvent;
 use super::world::{ALL, Installation, LeftoverPvcs, SERVERS, ServerFault, VolumeKind};
 use fastrand::Rng;
 
-const FAULTS: [ServerFault; 10] = [
+const FAULTS: [ServerFault; 11] = [
     ServerFault::Crashes,
     ServerFault::OfflineTooLong,
     ServerFault::AntiAffinity,
@@ -16,7 +16,11 @@ const FAULTS: [ServerFault; 10] = [
     ServerFault::Slow,
     ServerFault::Slow,
     ServerFault::PortClosed,
+    ServerFault::ExecFails,
 ];
+
+/// The actions that [`Move::Break`] breaks. A PVC that cannot be deleted only causes a warning.
+const BREAKABLE_ACTIONS: [&str; 4] = ["Save", "MoveDataAside", "ForceLeader", "Join"];
 
 /// One item of a schedule. The number selects one of two terminals, so that two rescues can run
 /// concurrently.
@@ -29,6 +33,8 @@ pub enum Move {
     Round(usize),
     /// Like [`Self::Round`], but the action fails.
     Fail(usize),
+    /// From now on, every action with this name fails.
+    Break(&'static str),
     /// The rescue runs to completion.
     Finish(usize),
 }
@@ -86,6 +92,9 @@ pub fn moves(random: &mut Rng, Installation { size, .. }: Installation) -> Vec<M
     }
     if random.u8(..4) > 0 {
         moves.push(Move::World(WorldEvent::Kubelet));
+    }
+    if random.u8(..6) == 0 {
+        moves.push(Move::Break(random.choice(BREAKABLE_ACTIONS).unwrap()));
     }
     moves.push(Move::Begin(0, lost_servers(random, size)));
     for _ in 0..random.usize(..12) {
@@ -160,12 +169,13 @@ fn failure_event(random: &mut Rng, size: usize) -> WorldEvent {
     }
 }
 
-/// Generates a schedule with a rare scenario: disks are restored from older copies, the operator
-/// declares unmounted disks lost or chooses between two clusters, or a controller reverts steps.
+/// Generates a schedule with a rare scenario: disks are restored from older copies, a controller
+/// reverts steps, or the operator chooses between two clusters or declares unmounted disks,
+/// unresponsive servers or all data lost.
 pub fn rare_moves(random: &mut Rng, setup: Installation) -> Vec<Move> {
     let (size, all) = (setup.size, ALL.to_vec());
     let servers = subset(random, size);
-    let (mut events, lost_servers) = match random.u8(..4) {
+    let (mut events, lost_servers) = match random.u8(..7) {
         0 => {
             let mut events = vec![WorldEvent::Backup(all.clone())];
             events.extend((0..random.usize(1..4)).map(|_| routine_event(random, size)));
@@ -182,6 +192,19 @@ pub fn rare_moves(random: &mut Rng, setup: Installation) -> Vec<Move> {
             (vec![WorldEvent::Unmount(servers)], LostServers::Empty)
         }
         2 => {
+            let destroy = [WorldEvent::Wipe, WorldEvent::Damage];
+            let events = vec![destroy[random.usize(..2)](all), WorldEvent::Settle(0)];
+            (events, LostServers::Broken)
+        }
+        3 => {
+            let events = vec![
+                WorldEvent::Inject(ServerFault::Crashes, vec![random.usize(..size)]),
+                WorldEvent::Settle(random.usize(..size)),
+                WorldEvent::Inject(ServerFault::Slow, subset(random, size)),
+            ];
+            (events, LostServers::These(servers))
+        }
+        4 | 5 => {
             let stray = random.usize(..size);
             let others = (0..size).filter(|at| *at != stray).collect();
             let lost_servers = [
@@ -195,6 +218,12 @@ pub fn rare_moves(random: &mut Rng, setup: Installation) -> Vec<Move> {
                 WorldEvent::Settle(random.usize(..size)),
             ];
             events.extend(vec![WorldEvent::Write(all); random.usize(..3)]);
+            if random.bool() {
+                events.push(WorldEvent::Inject(
+                    ServerFault::Slow,
+                    vec![random.usize(..size)],
+                ));
+            }
             (events, random.choice(lost_servers).unwrap())
         }
         _ => {

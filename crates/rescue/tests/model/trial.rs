@@ -45,6 +45,9 @@ pub enum Limitation {
     /// not among its voters and are no newer than its own disk, so they look like leftovers from an
     /// earlier cluster.
     UnlistedClaim,
+    /// An agent started while its disk was unmounted, and then crashed. The rescue moves the
+    /// directory of that start aside, and mistakes it for the data that was declared lost.
+    MovedWrongDirectory,
     /// A majority has its data but cannot elect a leader, because one voter missed the newest
     /// server joining. Nothing is lost. The rescue proceeds only if the operator also lists that
     /// voter.
@@ -73,8 +76,28 @@ pub struct Trial {
     rules: RuleSet,
     rescues: [Option<RunningRescue>; 2],
     has_acted: bool,
+    /// The name of an action that always fails.
+    broken_action: Option<&'static str>,
     /// The names of all actions and rescue outcomes so far, in order.
     pub reached: Vec<String>,
+}
+
+fn action_name(action: &Action) -> String {
+    let text = format!("{action:?}");
+    text.split([' ', '(']).next().unwrap().to_owned()
+}
+
+/// Whether an action must wait until even the unreadable disks are saved.
+fn replaces_data_or_pods(action: &Action) -> bool {
+    matches!(
+        action,
+        Action::MergeSplit { .. }
+            | Action::MoveDataAside(_)
+            | Action::ReplaceDisk(_)
+            | Action::ForceLeader { .. }
+            | Action::RollBack { .. }
+            | Action::RemoveMarker
+    )
 }
 
 impl Trial {
@@ -84,6 +107,7 @@ impl Trial {
             rules,
             rescues: [None, None],
             has_acted: false,
+            broken_action: None,
             reached: Vec::new(),
         }
     }
@@ -95,6 +119,7 @@ impl Trial {
                 Move::Begin(terminal, lost_servers) => self.begin(*terminal, lost_servers),
                 Move::Round(terminal) => _ = self.round(*terminal, true)?,
                 Move::Fail(terminal) => _ = self.round(*terminal, false)?,
+                Move::Break(action) => self.broken_action = Some(action),
                 Move::Finish(terminal) => _ = self.finish(*terminal)?,
             }
         }
@@ -103,7 +128,7 @@ impl Trial {
 
     /// Clears all faults, rescues the cluster if it is still broken, and then restarts all servers.
     pub fn conclude(&mut self) -> Result<(), TrialEnd> {
-        self.rescues = [None, None];
+        (self.rescues, self.broken_action) = ([None, None], None);
         (self.world.setup.acls_deny, self.world.self_heals) = (false, false);
         self.apply_event(&WorldEvent::Heal(ALL.to_vec()))?;
         self.apply_event(&WorldEvent::Settle(2))?;
@@ -247,7 +272,8 @@ impl Trial {
         let next = self.rules.next(&view, &rescue.request, &history);
         match next {
             RescueDecision::Do(step) => {
-                let is_done = succeeds && self.run_step(&step, &mut rescue)?;
+                let is_broken = self.broken_action == Some(&action_name(&step.action));
+                let is_done = succeeds && !is_broken && self.run_step(&step, &mut rescue)?;
                 let failed = (!is_done).then(|| ActionError {
                     message: String::new(),
                     kind: ActionErrorKind::Other,
@@ -298,7 +324,8 @@ impl Trial {
         let has_unsaved = (0..SERVERS).any(|at| {
             let server = &self.world.servers[at];
             let can_be_read = server.agent.is_some() && !server.is_node_unreachable();
-            can_be_read && rescue.saved[at].is_none() && !rescue.emptied.contains(&at)
+            let may_skip = server.is_disk_hidden() && !replaces_data_or_pods(&step.action);
+            can_be_read && !may_skip && rescue.saved[at].is_none() && !rescue.emptied.contains(&at)
         });
         if has_unsaved && !matches!(step.action, Action::Save(_) | Action::NewToken) {
             return Err(TrialEnd::Violation(Violation::Unsaved));
@@ -362,9 +389,7 @@ impl Trial {
 
     /// Executes a step and checks properties 1 to 3.
     fn execute(&mut self, step: &RescueStep, rescue: &mut RunningRescue) -> Result<bool, TrialEnd> {
-        let kind = format!("{:?}", step.action);
-        self.reached
-            .extend(kind.split([' ', '(']).next().map(str::to_owned));
+        self.reached.push(action_name(&step.action));
         if step.action.is_read_only() {
             return Ok(self.world.execute(&step.action, &mut rescue.saved));
         }
@@ -384,6 +409,12 @@ impl Trial {
         let is_done = self.world.execute(&step.action, &mut rescue.saved);
         if let Action::MoveDataAside(server) | Action::ReplaceDisk(server) = &step.action {
             rescue.given_up.retain(|at| *at != ordinal(server));
+        }
+        if let Action::MoveDataAside(server) = &step.action
+            && self.world.servers[ordinal(server)].unmounted.is_some()
+            && self.world.disk(ordinal(server)).has_pre_rescue_raft_dir
+        {
+            return Err(TrialEnd::Limitation(Limitation::MovedWrongDirectory));
         }
         if let Action::ForceLeader { server, .. } = &step.action
             && self.world.lacks_only_unknowable_writes(ordinal(server))

@@ -81,11 +81,15 @@ impl RescueWorld {
         }
         server.node = Some(format!("node-{at}"));
         server.is_ready = self.leader_of(at).is_some();
-        server.node_id = (real.disk.id != 0).then(|| real.disk.id.to_string());
-        server.lacks_agent = real.agent.is_none();
-        server.disk = Known::Is(self.files(at));
         if real.agent.is_some() && real.fault != Some(ServerFault::Slow) {
             server.agent = Known::Is(self.agent_view(at));
+        }
+        if !real.is_disk_hidden() || real.agent.is_some() && !self.setup.acls_deny {
+            server.node_id = (real.disk.id != 0).then(|| real.disk.id.to_string());
+        }
+        if !real.is_disk_hidden() {
+            server.lacks_agent = real.agent.is_none();
+            server.disk = Known::Is(self.files(at));
         }
         server.settings.bootstraps_alone = self.bootstraps_alone;
         if self.leads(at) && server.has_data() && !self.setup.acls_deny {

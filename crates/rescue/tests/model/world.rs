@@ -64,6 +64,8 @@ pub enum ServerFault {
     Slow,
     /// The server can neither send nor receive Raft requests.
     PortClosed,
+    /// The agent works, but the rescue cannot run commands in its container.
+    ExecFails,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -150,6 +152,8 @@ pub struct RescueWorld {
     pub servers: [SimServer; SERVERS],
     /// Whether `retry_join` finds the servers.
     pub has_join_list: bool,
+    /// Whether convene's marker records that a cluster exists.
+    pub is_cluster_in_marker: bool,
     /// The number of recoveries recorded in the cluster marker.
     pub recoveries: u32,
     /// The acknowledged writes that must be preserved.
@@ -173,6 +177,10 @@ impl SimServer {
             self.fault,
             Some(ServerFault::NodeOff | ServerFault::KubeletOff)
         )
+    }
+
+    pub fn is_disk_hidden(&self) -> bool {
+        self.fault == Some(ServerFault::ExecFails)
     }
 
     pub fn is_unschedulable(&self) -> bool {
@@ -216,6 +224,7 @@ impl RescueWorld {
             has_older_copy: false,
             servers: Default::default(),
             has_join_list: true,
+            is_cluster_in_marker: false,
             recoveries: 0,
             acknowledged: Vec::new(),
             harm: None,
@@ -304,6 +313,7 @@ impl RescueWorld {
 
     pub fn delete_claim(&mut self, at: usize) {
         self.servers[at] = SimServer::default();
+        self.is_cluster_in_marker &= self.servers.iter().any(|it| it.pvc_created_at.is_some());
     }
 
     pub fn scale(&mut self, replicas: usize) {
@@ -394,7 +404,7 @@ impl RescueWorld {
         if !disk.raft.is_empty() && disk.recoveries < self.recoveries {
             disk.replace_raft(SimDisk::default());
         }
-        if !disk.raft.is_empty() || self.servers.iter().all(|it| it.real_disk().raft.is_empty()) {
+        if !disk.raft.is_empty() || !self.is_cluster_in_marker {
             return true;
         }
         let Some(&leader) = self.leaders().first() else {

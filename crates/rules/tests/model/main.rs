@@ -1,8 +1,8 @@
 //! Searches for schedules in which a server with an empty disk causes the loss of an acknowledged
 //! write. The search runs on a small model of Raft ([`raft`]) and of the servers' disks
-//! ([`world`]), in which convene's production code decides when a server may start ([`rules`]). A
-//! schedule is a random sequence of elections, writes, partitions, kills, disk losses and Raft
-//! configuration changes.
+//! ([`world`]), in which convene's production code decides when a server may start ([`rules`]) or be
+//! recovered. A schedule is a random sequence of elections, writes, partitions, kills, disk losses
+//! and Raft configuration changes.
 //!
 //! Throughout the models, a server is identified by its StatefulSet ordinal, usually in a variable
 //! named `at` or `server`. A "claim" is a PVC, and "the marker" is the cluster marker: the
@@ -23,9 +23,13 @@
 //!
 //! The model is more permissive than hashicorp/raft: servers grant votes even while they have a
 //! leader, there is no pre-vote, and leaders step down only at the end of a schedule. It has no
-//! leadership transfers, and only a recovery creates a snapshot. It also makes two assumptions.
-//! First, a single disk is never rolled back in place, which Consul cannot detect either. Second, a
-//! Kubernetes API outage ends before a server with data stops waiting for the API.
+//! leadership transfers, only a recovery creates a snapshot, and no volume loses only its log. It
+//! also makes assumptions that convene does not enforce:
+//!
+//! - A single disk is never rolled back in place, which Consul cannot detect either.
+//! - A Kubernetes API outage ends before a server with data stops waiting for the API.
+//! - A new cluster writes its marker before it acknowledges a write.
+//! - The only server with data survives until the servers that voted for it have its log.
 //!
 //! Two more searches use the same Raft model, with pre-vote. [`pods`] models servers without RBAC
 //! permissions whose addresses change. `crates/rescue/tests/model` adds Pods, PVCs and time.
