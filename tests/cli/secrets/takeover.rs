@@ -2,6 +2,7 @@
 //! script or by the user, and Consul's configuration.
 
 use convene_controllers::secrets::ca::is_valid_for;
+use k8s_openapi::jiff::Timestamp;
 use serde_json::{Map, Value};
 use std::fs;
 use std::time::{Duration, SystemTime};
@@ -9,6 +10,8 @@ use support::secrets::{
     CA_BUNDLE, CA_SECRET, SERVER_TLS_SECRET, SERVER_TOKEN_SECRET, SecretsHarness,
 };
 use support::wait::until;
+
+// The CAs of both samples expire in December 2036, so their tests need new samples a year earlier.
 
 /// The Secrets of a cluster that was set up by `secure.sh`.
 pub const SCRIPT_SECRETS: &str = include_str!("../../fixtures/secrets-of-script.json");
@@ -27,8 +30,15 @@ pub const NAMES: [&str; 5] = [
 /// Whether a client that trusts the ConfigMap `consul-ca` accepts the servers' certificate for
 /// these names, `days` from now.
 pub fn is_valid(cluster: &SecretsHarness, names: &[&str], days: u64) -> bool {
+    is_valid_at(
+        cluster,
+        names,
+        SystemTime::now() + Duration::from_secs(days * 86400),
+    )
+}
+
+fn is_valid_at(cluster: &SecretsHarness, names: &[&str], time: SystemTime) -> bool {
     let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-    let time = SystemTime::now() + Duration::from_secs(days * 86400);
     let certificate = cluster.value(SERVER_TLS_SECRET, "tls.crt");
     is_valid_for(
         &certificate,
@@ -36,6 +46,27 @@ pub fn is_valid(cluster: &SecretsHarness, names: &[&str], days: u64) -> bool {
         &names,
         time,
     )
+}
+
+/// convene renews a certificate that fails this check.
+#[test]
+fn certificate_of_the_script_is_accepted_until_it_expires() {
+    let cluster = SecretsHarness::new();
+    let objects: Value = serde_json::from_str(SCRIPT_SECRETS).unwrap();
+    for name in [SERVER_TLS_SECRET, CA_BUNDLE] {
+        cluster.kubernetes.apply(name, objects[name].clone());
+    }
+    for (time, expected) in [
+        ("2027-12-22T00:00:00Z", true),
+        ("2027-12-23T00:00:00Z", false),
+    ] {
+        let time: Timestamp = time.parse().unwrap();
+        assert_eq!(
+            is_valid_at(&cluster, &NAMES, time.into()),
+            expected,
+            "{time}"
+        );
+    }
 }
 
 /// After a rollback, ring must read these keys. It accepts only PKCS#8 with the public key.

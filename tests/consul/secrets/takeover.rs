@@ -14,7 +14,7 @@ use support::wait::until;
 fn secrets_created_by_the_script_are_kept() {
     let consul = consul_binary();
     let mut cluster = SecretsHarness::new();
-    let objects: Map<String, Value> = serde_json::from_str(SCRIPT_SECRETS).unwrap();
+    let mut objects: Map<String, Value> = serde_json::from_str(SCRIPT_SECRETS).unwrap();
     for (name, object) in &objects {
         cluster.kubernetes.apply(name, object.clone());
     }
@@ -23,20 +23,20 @@ fn secrets_created_by_the_script_are_kept() {
         let token = cluster.value(SERVER_TOKEN_SECRET, "token");
         cluster.hidden_from_server = format!(", dns = {:?}", token.trim());
     }
+    // Whether convene renews the sample's certificate depends on the date.
+    objects.remove(SERVER_TLS_SECRET);
     let all = |cluster: &SecretsHarness| -> Vec<Value> {
         objects
             .keys()
             .map(|name| cluster.kubernetes.get(name))
             .collect()
     };
-    // The fixture's certificate becomes due for renewal a month after it was generated.
-    let is_fresh = is_valid(&cluster, &NAMES, 335);
-    let mut before = all(&cluster);
+    let before = all(&cluster);
+    cluster.start_secrets();
+    until("a valid certificate", || {
+        is_valid(&cluster, &NAMES, 1).then_some(())
+    });
     cluster.start(&consul);
-    cluster.until_reconciled();
-    if !is_fresh {
-        before = all(&cluster);
-    }
     cluster.until_reconciled();
     assert_eq!(all(&cluster), before);
 
