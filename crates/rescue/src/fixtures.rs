@@ -490,6 +490,12 @@ pub fn outcome(view: &View) -> PlanOutcome {
     outcome_of(view, &RescueRequest::default())
 }
 
+/// Returns the loss of the plan's last step.
+pub fn last_step_loss(view: &View) -> Loss {
+    let steps = plan(view, &RescueRequest::default(), &RescueHistory::default());
+    steps.unwrap().pop().unwrap().loss
+}
+
 /// Modifies a view in a row of a table.
 pub type ViewChange = fn(&mut View);
 

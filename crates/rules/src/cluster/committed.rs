@@ -77,6 +77,15 @@ mod tests {
     }
 
     #[test]
+    fn earlier_configuration_does_not_bound_the_log_index() {
+        let removes_a_peer = [(2, (2, 9), 9, 3), (2, (2, 9), 9, 3), (2, (2, 10), 9, 2)];
+        assert_eq!(
+            committed_peers(&removes_a_peer.each_ref().map(sample)),
+            None
+        );
+    }
+
+    #[test]
     fn configuration_is_committed_once_the_commit_index_reaches_a_later_log_index() {
         let idle = (2, (2, 10), 10, 2);
         let pending = (2, (2, 10), 9, 2);

@@ -295,7 +295,7 @@ fn agent_restarts_only_if_its_log_may_be_sealed() {
         ("another server restarts first and becomes the leader", |s| was_full(s).status(if s < 15 { NoLeader } else { Behind }), Some(25)),
         ("the next write comes late", |s| was_full(s).status(if s < 100 { CaughtUp } else { Behind }), Some(115)),
         ("the last entry and the freed space are observed at the same time", |s| was_full(s).status(Behind).last_index(1 + s.min(10)), Some(26)),
-        ("the volume fills up again", |s| IDLE.volume_full(s < 10 || s == 20).status(Behind), Some(36)),
+        ("the volume fills up again", |s| IDLE.volume_full(s < 10 || s == 20).status(if s == 20 { Unknown } else { Behind }), Some(36)),
         ("the status is unknown at first", |s| was_full(s).status(if s < 50 { Unknown } else { Behind }), Some(65)),
         ("the volume was never full", |_| IDLE.status(NoLeader), None),
         ("the volume stays full", |_| IDLE.volume_full(true).status(Behind), None),

@@ -167,5 +167,10 @@ fn other_leader_requires_a_majority_of_followers() {
             status.leader = reported_leaders.get(index).copied().map(at);
         }
         assert_eq!(view.has_other_leader(&view.voters()), expected, "{case}");
+        // Followers keep reporting a dead leader for several seconds.
+        for status in view.others.values_mut() {
+            status.has_fresh_contact = false;
+        }
+        assert!(!view.has_other_leader(&view.voters()), "{case}");
     }
 }

@@ -46,6 +46,7 @@ fn assert_unmet(facts: &RecoveryFacts, expected: &[&str]) {
         .map(|(name, _)| *name)
         .collect();
     assert_eq!(unmet, expected, "{results:?}");
+    assert_eq!(print_preconditions(&results, &drop), expected.is_empty());
 }
 
 #[test]
@@ -135,6 +136,9 @@ fn any_leader_or_discovery_failure_blocks_recovery() {
         status: PeerStatus::InCluster(view),
     });
     assert_unmet(&recovery_facts, &["NoLeader"]);
+    // That leader also cancels a `peers.json` that already exists.
+    let discovery = &recovery_facts.discovery;
+    assert!(cancellation_reason(&VolumeRecord::default(), None, discovery).is_some());
     recovery_facts = RecoveryFacts {
         leader: Some(raft_peer(0).address),
         discovery: Discovery::default(),

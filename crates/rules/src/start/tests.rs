@@ -9,6 +9,7 @@ mod without_marker;
 
 use super::*;
 use crate::cluster::marker::Marker;
+use crate::cluster::marker::tests::marker_of_three;
 use crate::discovery::{Peer, PeerView};
 use crate::volume::PendingRecovery;
 use convene_consul::RaftServer;
@@ -932,12 +933,18 @@ fn empty_servers_vote_only_if_no_data_can_return() {
         marker.record_data("consul-server-3", Some("3"), Some(&claim));
     };
     scenario_with(add_server_3, peers_with_status(PeerStatus::Empty)).waits(Reason::NoLeader);
+    // A server that was scaled down and removed has no data that could return.
+    let remove_server_3 = |marker: &mut Marker| {
+        marker.owners = marker_of_three().owners[..1].to_vec();
+        marker.record_removal("consul-server-3");
+    };
+    scenario_with(remove_server_3, peers_with_status(PeerStatus::Empty)).starts(Rule::Vote, None);
 }
 
 #[test]
 fn outside_of_kubernetes_a_server_may_get_a_new_name() {
     let renamed = PersistedState {
-        node_name: Some("other".to_owned()),
+        node_name: Some("consul-server-1".to_owned()),
         in_cluster: true,
         ..PersistedState::default()
     };
@@ -1111,21 +1118,18 @@ fn damaged_state_file_only_allows_a_fresh_start() {
 
 #[test]
 fn start_now_is_suggested_only_if_it_yields_a_stable_leader() {
-    for (is_own_data_lost, peers, expected) in [
-        (
-            true,
-            vec![in_cluster(0, None, &[0, 1, 2]), podless_peer(1)],
-            true,
-        ),
-        (
-            false,
-            vec![in_cluster(0, None, &[0, 1, 2]), podless_peer(1)],
-            false,
-        ),
-        (true, vec![in_cluster(0, None, &[0, 1, 2, 3, 4])], false),
+    let one_of_five = || in_cluster(0, None, &[0, 1, 2, 3, 4]);
+    #[rustfmt::skip]
+    let cases = [
+        (true, vec![in_cluster(0, None, &[0, 1, 2]), podless_peer(1)], true),
+        (false, vec![in_cluster(0, None, &[0, 1, 2]), podless_peer(1)], false),
+        (true, vec![one_of_five(), podless_peer(1)], false),
+        (true, vec![one_of_five(), peer(1, PeerStatus::Empty)], true),
+        (true, vec![one_of_five(), peer(5, PeerStatus::Empty)], false),
         (true, vec![podless_peer(0), podless_peer(1)], false),
         (false, two_peers_listing(&[0, 1, 2]), true),
-    ] {
+    ];
+    for (is_own_data_lost, peers, expected) in cases {
         let mut marker = Marker {
             formed: true,
             ..Marker::default()

@@ -370,6 +370,31 @@ fn leader_without_the_lock_leaves_last() {
         ),
     ];
     assert_verdicts(&leave_in_pod(), LockResult::Skipped, cases);
+    // A leaving server stops responding before its removal, which needs this leader.
+    let short_grace = ShutdownParams {
+        grace_period: Duration::from_secs(20),
+        ..leave_in_pod()
+    };
+    let changes = [leads, (3, ONE_IS_DOWN), (6, only_peer), (7, others_exit)];
+    assert_eq!(
+        simulate(short_grace, LockResult::Skipped, &changes),
+        (stays, 7)
+    );
+}
+
+#[test]
+fn outside_kubernetes_a_restart_waits_longer_only_for_a_promotion() {
+    let on_a_host = ShutdownParams {
+        is_in_pod: false,
+        ..rollout()
+    };
+    let (no_leave, one_is_down) = ((0, NO_PENDING_LEAVE), (0, ONE_IS_DOWN));
+    #[rustfmt::skip]
+    let cases: &[VerdictCase] = &[
+        ("all may be stopping", &[no_leave, one_is_down], UNSAFE_RESTART, 2),
+        ("a promotion", &[no_leave, one_is_down, (0, NON_VOTER_JOINS), (9, RECOVERS)], SAFE_RESTART, 9),
+    ];
+    assert_verdicts(&on_a_host, LockResult::Skipped, cases);
 }
 
 #[test]

@@ -4,12 +4,6 @@ use crate::fixtures::*;
 use convene_doctor::cluster::KeyId;
 use convene_doctor::show;
 
-/// Returns the loss of the plan's last step.
-fn last_step_loss(view: &View) -> Loss {
-    let steps = plan(view, &RescueRequest::default(), &RescueHistory::default());
-    steps.unwrap().pop().unwrap().loss
-}
-
 #[test]
 fn joins_only_servers_that_cannot_outvote_the_newest_log() {
     for (last_indexes, expected_joiners) in [
@@ -102,6 +96,7 @@ fn leader_is_not_joined_by_data_that_could_replace_its_own() {
         ("an older log", |_| (), &[], Ok(vec![join(&[2], 0)])),
         ("a newer log", |it| agent(it, 2).last_log = Some((3, 100)), &[], Ok(vec![])),
         ("declared lost", |_| (), &[2], Ok(vec![move_aside(2)])),
+        ("declared lost, and empty", |it| wipe_data(it, 2), &[2], Ok(vec![join(&[2], 0)])),
     ]);
 }
 

@@ -5,6 +5,7 @@
 use crate::fixtures::*;
 use convene_consul::raft_files::{DAMAGED_LOG_PROBLEM, ELECTION_ADVICE, Replay};
 use convene_consul::recovery::memory::ContainerMemory;
+use convene_doctor::cluster::InitContainer;
 
 const LOW_MEMORY: Option<ContainerMemory> = Some(ContainerMemory {
     limit: 200 * MB,
@@ -153,8 +154,12 @@ fn more_memory_is_suggested_only_if_a_restart_is_safe_and_helps() {
         &mut rescue.history.logs.get_mut(&name(0)).unwrap().0
     }
     type Change = fn(&mut TestRescue);
-    let cases: [(Change, bool); 7] = [
+    let cases: [(Change, bool); 8] = [
         (|_| (), true),
+        (
+            |rescue| rescue.view.objects.container.volume_mounts = None,
+            false,
+        ),
         (|rescue| saved_log(rescue).last_chunk = 95, false),
         (|rescue| saved_log(rescue).last_droppable = None, false),
         (|rescue| saved_log(rescue).is_damaged = true, false),
@@ -218,6 +223,15 @@ fn advises_an_election_for_a_server_crashing_on_peers_json() {
     let panic = "panic: failed to decode request: unexpected EOF";
     let view = changed(two_disks_lost(), |view| crash(view, 0, panic));
     assert!(advice(&view).contains(ELECTION_ADVICE));
+    for (text, expected) in [(panic, true), ("waiting for peers", false)] {
+        let mut in_init = changed(view.clone(), |view| set_log(view, 0, &[(5, text)]));
+        let server = &mut in_init.servers[0];
+        server.init = Some(InitContainer {
+            log: std::mem::take(known(&mut server.log)),
+            ..InitContainer::default()
+        });
+        assert_eq!(advice(&in_init).contains(ELECTION_ADVICE), expected);
+    }
     // The crash blocks nothing if the data is declared lost, or if the others have a leader.
     let moves_aside = outcome_of(&view, &lost(&[0])).unwrap().pop();
     assert_eq!(moves_aside, Some(move_aside(0)));

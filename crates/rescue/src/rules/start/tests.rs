@@ -121,6 +121,37 @@ fn starts_nothing_that_is_not_needed_or_may_be_stale() {
 }
 
 #[test]
+fn starting_an_unread_log_is_a_risk_only_without_a_leader() {
+    let rejects_metadata: ViewChange = |it| crash(it, 2, "refusing to rejoin cluster");
+    let has_failed_rollout: ViewChange = |it| {
+        crash(it, 2, "");
+        it.rollout.current = Some("old".into());
+        (0..2).for_each(|number| it.servers[number].revision = Some("old".into()));
+    };
+    for change in [rejects_metadata, has_failed_rollout] {
+        assert_eq!(last_step_loss(&changed(healthy(3), change)), Loss::Nothing);
+        let loss = last_step_loss(&changed(leaderless(3), change));
+        assert!(matches!(loss, Loss::Unverified(_)), "{loss:?}");
+    }
+}
+
+#[test]
+fn helper_pod_changes_only_a_volume_that_the_server_has_mounted() {
+    let mut view = changed(healthy(3), |view| crash(view, 1, ""));
+    let replaces_disk = || Ok(vec![Action::ReplaceDisk(name(1))]);
+    view.objects.claims = Known::Is(typed(json!([
+        {"metadata": {"name": "data-consul-1"}, "spec": {"accessModes": ["ReadWriteOnce"]}},
+        {"metadata": {"name": "data-consul-2"}, "spec": {"accessModes": ["ReadWriteOncePod"]}},
+    ])));
+    #[rustfmt::skip]
+    assert_plans(&view, &[
+        ("it was mounted", |_| (), &[1], Ok(vec![move_aside(1)])),
+        ("it never was", |it| it.servers[1].start_count = 0, &[1], replaces_disk()),
+        ("the data is in the Pod", |it| it.servers[1].storage = Storage::Pod, &[1], replaces_disk()),
+    ]);
+}
+
+#[test]
 fn new_cluster_is_scaled_up_only_if_no_volume_can_have_data() {
     let mut view = changed(leaderless(3), |view| scale(view, 0));
     view.outside_replica_range.remove(0);
@@ -166,6 +197,10 @@ fn creates_pods_that_the_controller_holds_back() {
             Action::CreatePod(name(1))
         ])
     );
+    let without_pvc = changed(view.clone(), |view| {
+        view.servers[1].storage = Storage::ClaimGone
+    });
+    assert_eq!(outcome(&without_pvc), Ok(vec![]));
     let pod = created_pod(&view, &Action::CreatePod(name(1)));
     assert_eq!(pod["metadata"]["name"], "consul-1");
     assert_eq!(pod["metadata"]["labels"]["app"], "consul");

@@ -157,6 +157,13 @@ fn restart_with_data_leaves_the_marker_unchanged() {
 }
 
 #[test]
+fn volume_records_its_pvc_so_that_a_copy_is_detected() {
+    let mut ledger = member(&[EMPTY]);
+    ledger.start(&agent_start());
+    assert_eq!(ledger.state_mut().claim_uid.as_deref(), Some("pvc-0"));
+}
+
+#[test]
 fn configured_node_id_does_not_make_the_data_stale() {
     let mut ledger = member(&[]);
     ledger.start(&AgentStart {

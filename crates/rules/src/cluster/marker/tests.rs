@@ -75,6 +75,11 @@ fn peer_without_a_recorded_node_id_is_a_sibling_only_if_its_pvc_is_an_owner() {
     marker.node_ids.clear();
     assert_eq!(marker.pod_of(&voter(2)), Some("consul-server-2"));
     assert_eq!(marker.pod_of(&voter(3)), None);
+    let with_shorter_name = RaftServer {
+        node: "sul-server-2".to_owned(),
+        ..voter(2)
+    };
+    assert_eq!(marker.pod_of(&with_shorter_name), None);
 }
 
 #[test]

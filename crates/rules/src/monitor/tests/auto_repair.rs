@@ -98,6 +98,24 @@ fn each_repair_is_reported_when_it_would_have_run() {
 }
 
 #[test]
+fn pod_is_marked_only_by_the_leader_and_by_one_task_at_a_time() {
+    let mut state = MonitorState::default();
+    state.record_cluster(IDLE.status(Leader).view());
+    for _ in 0..10 {
+        make_third_pod_unreachable(&mut state);
+    }
+    let marks_pod = |state: &MonitorState| decide(state).tasks.contains(&Task::MarkUnreachablePod);
+    assert!(marks_pod(&state));
+    state.start_task(Task::MarkUnreachablePod);
+    state.advance_to(seconds(10));
+    assert!(!marks_pod(&state));
+    state.finish_task(Task::MarkUnreachablePod);
+    assert!(marks_pod(&state));
+    state.record_leader(LeaderStatus::Leader(at(1)), None);
+    assert!(!marks_pod(&state));
+}
+
+#[test]
 fn skipped_repair_is_reported_every_five_minutes_and_runs_once_enabled() {
     let report = Task::ReportSkipped(Repair::ReplaceSlowLeader);
     let report_times = std::cell::RefCell::new(Vec::new());

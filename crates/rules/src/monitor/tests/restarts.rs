@@ -12,7 +12,6 @@ fn server_that_cannot_forward_restarts_only_if_that_helps_and_is_safe() {
     let other_error: StateChange = |it| it.record_forwarding(Some(failure()), false);
     let one_is_down: StateChange = |it| _ = it.replication.view_mut().others.remove(&at(2));
     let view_ages: StateChange = |it| it.advance_to(it.now() + MAX_RESPONSE_AGE * 2);
-    let check_succeeds: StateChange = |it| it.record_voter_check(Ok(String::new()));
     let leader_changes: StateChange = |it| {
         let leader = if it.now() < seconds(30) { 1 } else { 2 };
         it.record_leader(LeaderStatus::Leader(at(leader)), None);
@@ -38,14 +37,30 @@ fn server_that_cannot_forward_restarts_only_if_that_helps_and_is_safe() {
     for (case, changes, expected) in cases {
         assert_eq!(restarted_at(changes), expected, "{case}");
     }
-    // Requests that were sent before a successful check keep failing after it.
+}
+
+#[test]
+fn forwarding_error_is_ignored_after_a_successful_voter_check() {
     let mut state = MonitorState::default();
-    check_succeeds(&mut state);
+    state.record_voter_check(Ok(String::new()));
     for second in [0, 60] {
         state.advance_to(seconds(second));
-        untracked(&mut state);
+        state.record_forwarding(Some(failure()), true);
     }
     assert_eq!(state.voter.leader_untracked_for(), Duration::ZERO);
+    assert_eq!(state.voter.forwarding_error(), None);
+}
+
+#[test]
+fn leader_is_not_killed_once_its_log_is_unknown() {
+    let idle_then_unknown: Timeline = |s| {
+        let leader = IDLE.status(Leader).fsync_wait(s.saturating_sub(30));
+        leader.last_index(u64::from(s < 30))
+    };
+    assert_eq!(
+        first_second_when(idle_then_unknown, DISK_TIMEOUT, kills_leader),
+        None
+    );
 }
 
 #[test]

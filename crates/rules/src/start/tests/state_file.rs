@@ -1,7 +1,6 @@
 //! Tests for when a damaged state file may be replaced.
 
 use super::*;
-use crate::cluster::marker::tests::marker_of_three;
 use crate::start::state_file::may_replace;
 
 #[test]
@@ -13,12 +12,14 @@ fn damaged_state_file_is_replaced_only_on_this_servers_current_volume() {
     let no_id: Change = |it| it.node_id = None;
     let no_peers: Change = |it| it.peers.clear();
     let no_names: Change = |it| it.peers = two_peers_listing(&[0, 1, 2]);
+    let unlisted: Change = |it| it.peers = two_peers_listing(&[0, 1]);
     #[rustfmt::skip]
-    let cases: [(_, &[Change], _, _, _); 12] = [
+    let cases: [(_, &[Change], _, _, _); 13] = [
         ("its own volume", &[], "pvc-2", None, true),
         ("after a full outage", &[no_names], "pvc-2", None, true),
         ("a copy on a new PVC", &[], "new", Some(THIS_SERVER), false),
         ("another server's data", &[other_id], "pvc-2", None, false),
+        ("the peers lack its ID", &[unlisted], "pvc-2", None, false),
         ("no peer confirms the ID", &[no_peers], "pvc-2", Some(THIS_SERVER), false),
         ("the marker may show a copy", &[api_down], "pvc-2", Some(THIS_SERVER), false),
         ("no marker, and peers list the ID", &[no_marker], "pvc-2", None, true),

@@ -85,6 +85,16 @@ fn at_new_addresses_the_voters_are_found_by_their_names() {
         .waits(Reason::NoLeader);
     // Older versions of convene do not report their node name while they wait to start.
     scenario_with_peers(vec![survivor(), peer(1, PeerStatus::Empty)]).waits(Reason::NoLeader);
+    // Consul has no name for server 1, which has kept its address.
+    let with_unnamed_voter = with_view(peer_with_names(0, None, &[0, 1, 2]), |view| {
+        view.servers.as_mut().unwrap()[1] = nameless_voter(1);
+    });
+    scenario_with_peers(vec![with_unnamed_voter, empty_peer(1, 1)]).starts(Rule::Vote, None);
+    // This server has reused the address of the absent server 3.
+    let with_absent_voter = with_view(peer_with_names(0, None, &[0, 2]), |view| {
+        view.servers.as_mut().unwrap()[1].node = "consul-server-3".to_owned();
+    });
+    scenario_with_peers(vec![with_absent_voter]).waits(Reason::NoLeader);
     // A new server has reused the address of an absent voter.
     scenario_with_peers(vec![survivor(), empty_peer(3, 1 + ADDRESS_OFFSET)])
         .waits(Reason::NoLeader);
