@@ -9,7 +9,7 @@ BINARY = $(TARGET)/$(HOST)/release/convene
 # Creates the test cluster if needed, loads the images and exports the tests' environment variables.
 ON_CLUSTER = variables=$$(tests/e2e/images); eval "$$variables";
 
-.PHONY: help demo test e2e e2e-core bench-cluster bench-node bench-idle bench-inject bench-backup bench-rescue chaos reference lint static clean
+.PHONY: help demo test e2e e2e-core bench-cluster bench-node bench-idle bench-inject bench-backup bench-rescue chaos mutants reference lint static clean
 
 help: ## list these targets
 	@sed -n 's/^\([a-z0-9-]*\):.*## /make \1\t/p' $(firstword $(MAKEFILE_LIST)) | expand -t 20
@@ -64,6 +64,14 @@ SETUP ?= fast-failover
 
 chaos: ## inject faults into SETUP=fast-failover or an example for SECONDS=600; fails if a write is lost or a planned step pauses writes
 	$(ON_CLUSTER) CONVENE_CHAOS_SETUP=$(SETUP) CONVENE_CHAOS_SECONDS=$(SECONDS) $(BENCH) chaos
+
+BASE ?= origin/main
+
+mutants: ## check that a test notices each change to the rules since BASE=origin/main; needs cargo-mutants
+	@mkdir -p $(TARGET)
+	git diff --merge-base $(BASE) --output=$(TARGET)/rules.diff -- crates/rules crates/rescue
+	env -u CARGO_TARGET_DIR cargo mutants --package convene-rules --package convene-rescue \
+		--in-diff $(TARGET)/rules.diff --output $(TARGET)
 
 # Runs in name order, so the manifests (`chart::`) are written before the pages that read them.
 reference: ## generate docs/reference from the source code, and manifests from the chart; needs Helm
