@@ -201,12 +201,14 @@ impl RescueWorld {
         clusters.len() > 1 && clusters.iter().any(|it| !seen.contains(it))
     }
 
-    /// Returns the servers with data that do not list the newest server as a voter.
+    /// Returns the servers with data that do not list the newest server as a voter. Of servers with
+    /// equal logs, one that can stand for election counts as the newest.
     pub fn unaware_of_newest(&self) -> Vec<usize> {
         let usable = (0..SERVERS).filter(|at| self.disk(*at).is_usable());
-        let newest = usable
-            .clone()
-            .max_by_key(|at| self.raft(*at).last_log_position());
+        let newest = usable.clone().max_by_key(|at| {
+            let raft = self.raft(*at);
+            (raft.last_log_position(), raft.has_voter(self.disk(*at).id))
+        });
         let id = newest.map_or(0, |at| self.servers[at].disk.id);
         usable.filter(|at| !self.raft(*at).has_voter(id)).collect()
     }

@@ -1,8 +1,8 @@
 //! Searches for schedules in which a server with an empty disk causes the loss of an acknowledged
 //! write. The search runs on a small model of Raft ([`raft`]) and of the servers' disks
-//! ([`world`]), in which convene's production code decides when a server may start ([`rules`]) or be
-//! recovered. A schedule is a random sequence of elections, writes, partitions, kills, disk losses
-//! and Raft configuration changes.
+//! ([`world`]), in which convene's production code decides when a server may start ([`rules`]) or
+//! be recovered. A schedule is a random sequence of elections, writes, partitions, kills, disk
+//! losses and Raft configuration changes.
 //!
 //! Throughout the models, a server is identified by its StatefulSet ordinal, usually in a variable
 //! named `at` or `server`. A "claim" is a PVC, and "the marker" is the cluster marker: the
