@@ -4,13 +4,21 @@
 use crate::ports::add_port;
 use crate::template::{TEMPLATE_FAILOVER, TEMPLATE_SERVICE, TEMPLATE_SET, template};
 use crate::typed::typed;
-use crate::values::{is_superset, items, object_at, push, remove, strings};
+use crate::values::{is_superset, items, name, object_at, push, remove, strings};
 use convene_kubernetes::pod::{POD_NAME_LABEL, REACHABLE};
 use convene_pod::budget::only_stateful_pods;
 use serde_json::{Value, json};
 
 /// The label on every generated object. Its value is the name of the StatefulSet.
 const LABEL: &str = "convene.dev/stateful-set";
+/// The annotations that keep Helm and Flux from pruning an object.
+const KEEP_ANNOTATIONS: [(&str, &str); 2] = [
+    ("helm.sh/resource-policy", "keep"),
+    ("kustomize.toolkit.fluxcd.io/prune", "disabled"),
+];
+/// The annotation with Argo CD's comma-separated options, and the option against pruning.
+const ARGO_OPTIONS: &str = "argocd.argoproj.io/sync-options";
+const ARGO_KEEP: &str = "Prune=false";
 
 /// Builds the objects for one StatefulSet.
 pub struct ObjectBuilder<'a> {
@@ -145,7 +153,7 @@ impl ObjectBuilder<'_> {
         if object["kind"] != "Service" {
             add_missing_labels(&mut object, &self.selector["matchLabels"]);
         }
-        protect_from_pruning(&mut object);
+        set_pruning_policy(&mut object);
         if let Some(namespace) = self.namespace {
             object["metadata"]["namespace"] = namespace.clone();
         }
@@ -162,26 +170,50 @@ fn add_missing_labels(object: &mut Value, wanted: &Value) {
     }
 }
 
-/// Keeps Helm, Argo CD and Flux from deleting a generated object when convene is reverted, because
-/// the servers need it until the last one has been replaced. The user's own choices are kept.
-fn protect_from_pruning(object: &mut Value) {
-    if !is_generated(object) || object["kind"] == "PodDisruptionBudget" {
+/// Keeps Helm, Argo CD and Flux from deleting a generated object when convene is reverted, if the
+/// servers need it until the last one has been replaced.
+fn set_pruning_policy(object: &mut Value) {
+    let Some(stateful_set) = object["metadata"]["labels"][LABEL].as_str() else {
         return;
+    };
+    if name(object) == failover_name(stateful_set) {
+        allow_pruning(object);
+    } else if object["kind"] != "PodDisruptionBudget" {
+        protect_from_pruning(object);
     }
+}
+
+/// Adds the annotations against pruning. The user's own choices are kept.
+fn protect_from_pruning(object: &mut Value) {
     let annotations = object_at(object, &["metadata", "annotations"]);
-    for (key, value) in [
-        ("helm.sh/resource-policy", "keep"),
-        ("kustomize.toolkit.fluxcd.io/prune", "disabled"),
-    ] {
+    for (key, value) in KEEP_ANNOTATIONS {
         if annotations[key].is_null() {
             annotations[key] = json!(value);
         }
     }
-    let options = &mut annotations["argocd.argoproj.io/sync-options"];
+    let options = &mut annotations[ARGO_OPTIONS];
     match options.as_str().unwrap_or_default() {
-        "" => *options = json!("Prune=false"),
-        others if !others.contains("Prune=") => *options = json!(format!("{others},Prune=false")),
+        "" => *options = json!(ARGO_KEEP),
+        others if !others.contains("Prune=") => *options = json!(format!("{others},{ARGO_KEEP}")),
         _ => {}
+    }
+}
+
+/// Removes what [`protect_from_pruning`] adds. Earlier versions protected every generated Role.
+fn allow_pruning(object: &mut Value) {
+    let Some(Value::Object(annotations)) = object["metadata"].get_mut("annotations") else {
+        return;
+    };
+    if let Some(Value::String(options)) = annotations.get_mut(ARGO_OPTIONS) {
+        *options = Vec::from_iter(options.split(',').filter(|it| *it != ARGO_KEEP)).join(",");
+    }
+    for (key, value) in KEEP_ANNOTATIONS.into_iter().chain([(ARGO_OPTIONS, "")]) {
+        if annotations.get(key).is_some_and(|it| it == value) {
+            annotations.shift_remove(key);
+        }
+    }
+    if annotations.is_empty() {
+        remove(&mut object["metadata"], "annotations");
     }
 }
 
@@ -191,7 +223,7 @@ pub fn update_generated(object: &mut Value, wanted: &Value) -> bool {
     if is_generated(object) {
         add_missing_labels(object, &wanted["metadata"]["labels"]);
     }
-    protect_from_pruning(object);
+    set_pruning_policy(object);
     // Leave a load balancer alone, since any added ports would be exposed outside the cluster.
     if object["spec"]["type"] == "LoadBalancer" {
         return before != *object;

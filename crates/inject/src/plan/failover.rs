@@ -40,8 +40,8 @@ impl FastFailover {
         })
     }
 
-    /// Neither `kubectl apply` nor Helm, Argo CD or Flux deletes the objects. They may exist even
-    /// if the input lacks them, as it does for a post-renderer.
+    /// `kubectl apply` does not delete the objects, and no tool prunes those of an earlier version.
+    /// They may exist even if the input lacks them, as it does for a post-renderer.
     pub(super) fn next_step(self, servers: &Servers) -> Option<String> {
         (self == Self::Revoked).then(|| {
             format!(

@@ -49,7 +49,7 @@ fn grants_only_the_status_of_the_servers_pods() {
     );
     for kind in ["Role", "RoleBinding"] {
         let mut expected = find(&objects, kind, "consul-convene")["metadata"].clone();
-        expected["name"] = json!(NAME);
+        merge(&mut expected, &json!({"name": NAME, "annotations": null}));
         assert_eq!(find(&objects, kind, NAME)["metadata"], expected);
     }
 }
@@ -64,6 +64,36 @@ fn later_run_keeps_the_permission_and_updates_the_pod_names() {
     let scaled = parse(&run(&as_list(&objects).to_string(), None).manifest);
     let names = &find(&scaled, "Role", NAME)["rules"][0]["resourceNames"];
     assert_eq!(names[6], "consul-6");
+}
+
+#[test]
+fn later_run_removes_only_the_annotations_against_pruning() {
+    const ARGO: &str = "argocd.argoproj.io/sync-options";
+    let current = parse(&run(&plain().to_string(), Some(true)).manifest);
+    let protected = &find(&current, "Role", "consul-convene")["metadata"]["annotations"];
+    for (users, expected) in [
+        (json!({}), json!(null)),
+        (
+            json!({"team": "a", ARGO: "Validate=false,Prune=false"}),
+            json!({"team": "a", ARGO: "Validate=false"}),
+        ),
+    ] {
+        let mut earlier = current.clone();
+        for object in earlier
+            .iter_mut()
+            .filter(|it| it["metadata"]["name"] == NAME)
+        {
+            object["metadata"]["annotations"] = protected.clone();
+            merge(&mut object["metadata"]["annotations"], &users);
+        }
+        let updated = objects(&as_yaml(&as_list(&earlier)));
+        for kind in ["Role", "RoleBinding"] {
+            assert_eq!(
+                find(&updated, kind, NAME)["metadata"]["annotations"],
+                expected
+            );
+        }
+    }
 }
 
 #[test]
