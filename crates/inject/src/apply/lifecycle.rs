@@ -1,7 +1,7 @@
 //! Configures the probes and the preStop hook of the agent's container, depending on how the Pod
 //! runs convene (its [`Form`]).
 
-use super::liveness;
+use super::liveness::{self, http_get};
 use crate::plan::Plan;
 use crate::read::placement::PROBE_PORT_VAR;
 use crate::values::{add_if_missing, command_line, items_mut, object_at, remove};
@@ -82,7 +82,7 @@ fn declare_probe_port(container: &mut Value, port: u16) {
 fn use_http_probes(container: &mut Value, port: u16) {
     if container["readinessProbe"]["httpGet"]["port"] != port {
         container["readinessProbe"] = json!({
-            "httpGet": {"path": "/serving", "port": port},
+            "httpGet": http_get("/serving", port),
             "periodSeconds": 1,
             "timeoutSeconds": 30,
             "failureThreshold": 2,

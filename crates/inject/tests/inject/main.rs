@@ -198,7 +198,10 @@ fn wraps_every_kind_of_server_command() {
         );
         // Since Kubernetes 1.37, a rollout replaces all unready Pods concurrently, so the probe
         // must tolerate an election or a stall of convene.
-        assert_eq!(changed["readinessProbe"]["httpGet"]["path"], "/serving");
+        assert_eq!(
+            changed["readinessProbe"]["httpGet"],
+            json!({"path": "/serving", "port": 8510, "scheme": "HTTP"})
+        );
         assert_eq!(changed["readinessProbe"]["timeoutSeconds"], 30);
         assert_eq!(changed["readinessProbe"]["failureThreshold"], 2);
     }
@@ -219,7 +222,10 @@ fn liveness_probe_is_never_added_or_tightened() {
     for (period, failures) in [(1, 6), (60, 18)] {
         let given = json!({"exec": {"command": ["consul", "members"]}, "periodSeconds": period});
         let probe = changed(given);
-        assert_eq!(probe["httpGet"]["path"], "/live");
+        assert_eq!(
+            probe["httpGet"],
+            json!({"path": "/live", "port": 8510, "scheme": "HTTP"})
+        );
         assert_eq!(probe["failureThreshold"], failures);
     }
 }
