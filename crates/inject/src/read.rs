@@ -62,6 +62,19 @@ impl<'a> Servers<'a> {
                 })
             })
             .collect();
+        for server in &servers {
+            if let Placement::Unterminated { line } = server.placement {
+                return Err(server.rejection(
+                    Reason::CommandUnclear,
+                    &format!(
+                        "cannot tell whether the container {} runs a Consul server, because a \
+                         quote or a substitution on line {line} of its script has no end: correct \
+                         or simplify that command",
+                        server.container()["name"]
+                    ),
+                ));
+            }
+        }
         // Next to a container that runs a server, one whose role is less clear is a sidecar.
         let clearest_role = servers.iter().map(agent_role).min();
         servers.retain(|server| Some(agent_role(server)) == clearest_role);

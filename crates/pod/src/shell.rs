@@ -141,14 +141,15 @@ impl Command {
 /// Returns a script's commands, except for those in substitutions and here-documents. No command is
 /// [`Flow::Last`] if a quote or a substitution is unterminated.
 pub fn split(script: &str) -> Vec<Command> {
-    Scanner::new(script).finish().0
+    Scanner::new(script).finish().commands
 }
 
 /// Blanks out a script's comments, and the words that are not [active](Command::active_words). Line
 /// numbers and here-documents stay. This also removes the `#` comments of a config file.
 pub fn active_text(script: &str) -> String {
-    let (commands, mut spans) = Scanner::new(script).finish();
-    for command in &commands {
+    let scan = Scanner::new(script).finish();
+    let mut spans = scan.comments;
+    for command in &scan.commands {
         let words = command.spans.iter().enumerate();
         spans.extend(
             words

@@ -47,6 +47,8 @@ pub enum Placement {
     Unclear(String),
     /// The inline script would not pass SIGTERM on.
     NoSigterm { line: usize },
+    /// The inline script has a quote without an end, after which it may start any agent.
+    Unterminated { line: usize },
 }
 
 /// The new text of an inline script, and its position in `command` or `args`.
@@ -75,7 +77,12 @@ impl Placement {
         if agent.variable(PROBE_PORT_VAR).is_some() && agent.form == Form::Run {
             return Some(Self::AlreadyUsesConvene);
         }
-        let placement = if inline_script(container).is_some() {
+        let placement = if let Some((.., text)) = inline_script(container) {
+            if let Some(line) = Script::parse(text).line_that_may_hide_agent()
+                && is_consul_container(agent)
+            {
+                return Some(Self::Unterminated { line });
+            }
             let wrap = |script: &Script| script.wrap_agent(&format!("{CONVENE} run -- "));
             Self::in_script(container, wrap, Self::Script)
         } else {
@@ -85,11 +92,9 @@ impl Placement {
     }
 
     /// Recognizes a server whose command cannot be located, as in `exec $BINARY agent -server`, so
-    /// that it is refused instead of skipped. This never applies to a sidecar with Consul's image.
+    /// that it is refused instead of skipped.
     fn find_indirect(container: &Value, agent: &Agent) -> Option<Self> {
-        if !runs_consul(agent.container)
-            || agent_container(agent.pod, &[])?.name != agent.container.name
-        {
+        if !is_consul_container(agent) {
             return None;
         }
         let script = inline_script(container).map(|(.., text)| Script::parse(text));
@@ -178,9 +183,18 @@ impl Placement {
                 container["command"] = json!(["/bin/bash", "-ec"]);
                 container["args"] = json!([BITNAMI_SCRIPT]);
             }
-            Self::AlreadyUsesConvene | Self::Unclear(_) | Self::NoSigterm { .. } => {}
+            Self::AlreadyUsesConvene
+            | Self::Unclear(_)
+            | Self::NoSigterm { .. }
+            | Self::Unterminated { .. } => {}
         }
     }
+}
+
+/// Whether this container runs the Pod's Consul, and is not just a sidecar with Consul's image.
+fn is_consul_container(agent: &Agent) -> bool {
+    runs_consul(agent.container)
+        && agent_container(agent.pod, &[]).is_some_and(|it| it.name == agent.container.name)
 }
 
 /// Returns the script of a command such as `sh -c SCRIPT`, with its field and index.

@@ -146,6 +146,43 @@ fn refusal_names_the_line_without_quoting_it() {
 }
 
 #[test]
+fn apostrophe_is_a_quote_only_where_the_shell_takes_it_for_one() {
+    for word in [
+        r#""${A:-it's}""#,
+        r#""${A+${B=it's}}""#,
+        r#""${A#'"'}""#,
+        r#"${A:-'}"'}"#,
+        r#""${A:-$(echo '")')}""#,
+    ] {
+        let script = format!("echo {word}\nexec consul agent -server");
+        let syntax_check = Command::new("sh").args(["-nc", &script]).status();
+        assert!(syntax_check.unwrap().success(), "{word}");
+        let set = stateful_set(&json!({"command": ["sh", "-c", script]}));
+        assert_eq!(
+            container(&set)["command"][2],
+            script.replace("exec ", "exec /convene/convene run -- ")
+        );
+    }
+}
+
+#[test]
+fn unterminated_script_is_refused_only_in_consuls_container() {
+    let command = json!(["sh", "-c", "date\necho it's\nexec consul agent -server"]);
+    let server = stateful_set(&json!({ "command": command }));
+    let failure = inject_with(&server.to_string(), IMAGE).unwrap_err();
+    assert_eq!(failure.reason, Reason::CommandUnclear);
+    assert!(failure.message.contains("line 2"), "{failure}");
+
+    let other = stateful_set(&json!({"command": command, "image": "redis"})).to_string();
+    assert_eq!(inject(&other).manifest, other);
+    let mut with_sidecar = plain();
+    let containers = &mut with_sidecar["spec"]["template"]["spec"]["containers"];
+    let sidecar = json!({"name": "backup", "image": "hashicorp/consul", "command": command});
+    containers.as_array_mut().unwrap().push(sidecar);
+    assert_eq!(container(&with_sidecar)["command"][1], "run");
+}
+
+#[test]
 fn server_that_is_started_indirectly_is_refused_instead_of_skipped() {
     let env = json!([{"name": "SCRIPT", "value": "exec consul agent -server"}]);
     for command in [

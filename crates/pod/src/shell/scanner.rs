@@ -10,6 +10,15 @@ const MAX_DEPTH: usize = 32;
 const OPERATORS: [&str; 10] = ["&&", "||", "|&", "()", "\n", ";", "&", "|", "(", ")"];
 const REDIRECTIONS: [&str; 9] = ["<<<", "<<-", "<<", "&>", ">&", "<&", ">|", "<", ">"];
 
+/// What a [`Scanner`] has found in a script.
+pub struct Scan {
+    pub commands: Vec<Command>,
+    /// The position of each comment.
+    pub comments: Vec<Range<usize>>,
+    /// Whether a quote or a substitution is still open at the end.
+    pub is_unterminated: bool,
+}
+
 #[derive(Default)]
 pub struct Scanner<'a> {
     script: &'a str,
@@ -17,6 +26,8 @@ pub struct Scanner<'a> {
     rest: &'a str,
     /// The number of enclosing substitutions.
     depth: usize,
+    /// Whether this is the `word` of a `"${NAME:-word}"`, in which an apostrophe is no quote.
+    is_quoted_default: bool,
     is_unterminated: bool,
     commands: Vec<Command>,
     current: Command,
@@ -26,7 +37,6 @@ pub struct Scanner<'a> {
     latest: usize,
     /// The delimiters of the here-documents that start on the next line.
     here_documents: Vec<String>,
-    /// The position of each comment.
     comments: Vec<Range<usize>>,
 }
 
@@ -39,8 +49,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Returns the script's commands, and the positions of its comments.
-    pub fn finish(mut self) -> (Vec<Command>, Vec<Range<usize>>) {
+    pub fn finish(mut self) -> Scan {
         self.scan();
         if let Some(last) = self.commands.last_mut()
             && last.flow == Flow::Followed
@@ -48,7 +57,11 @@ impl<'a> Scanner<'a> {
         {
             last.flow = Flow::Last;
         }
-        (self.commands, self.comments)
+        Scan {
+            commands: self.commands,
+            comments: self.comments,
+            is_unterminated: self.is_unterminated,
+        }
     }
 
     fn offset(&self) -> usize {
@@ -66,7 +79,7 @@ impl<'a> Scanner<'a> {
                 self.rest = self.rest.trim_start_matches(|next| next != '\n');
                 self.comments.push(start..self.offset());
             } else if self.eat(&["<(", ">("]).is_some() {
-                self.skip_substitution("(");
+                self.skip_substitution("(", false);
             } else if let Some(redirection) = self.eat(&REDIRECTIONS) {
                 // Without a word before it, the redirection may belong to a compound command.
                 if self.current.words.is_empty() {
@@ -185,13 +198,15 @@ impl<'a> Scanner<'a> {
             match (quote, next) {
                 (Some(open), _) if open == next => quote = None,
                 (Some('\''), _) => text.push(next),
+                (None, '\'') if self.is_quoted_default => text.push(next),
                 (None, '"' | '\'') => quote = Some(next),
                 (_, '\\') => text.extend(self.next_if(|_| true).filter(|next| *next != '\n')),
-                (_, '`') => text.extend(["$`", self.skip_substitution("`")]),
+                (_, '`') => text.extend(["$`", self.skip_substitution("`", false)]),
                 (_, '$') => {
                     text.push(next);
                     if let Some(opener) = self.eat(&["(", "{"]) {
-                        text.extend([opener, self.skip_substitution(opener)]);
+                        let is_quoted = quote.is_some() || self.is_quoted_default;
+                        text.extend([opener, self.skip_substitution(opener, is_quoted)]);
                     }
                 }
                 _ => text.push(next),
@@ -202,8 +217,9 @@ impl<'a> Scanner<'a> {
     }
 
     /// Skips what follows the `opener` of a substitution, through its end, and returns that text.
-    fn skip_substitution(&mut self, opener: &str) -> &'a str {
+    fn skip_substitution(&mut self, opener: &str, is_quoted: bool) -> &'a str {
         let mut inner = Self::new(self.rest);
+        inner.is_quoted_default = is_quoted && opener == "{" && has_default(self.rest);
         inner.depth = self.depth + 1;
         if inner.depth > MAX_DEPTH {
             inner.rest = "";
@@ -249,4 +265,12 @@ impl<'a> Scanner<'a> {
         self.rest = self.rest.strip_prefix(is_wanted)?;
         Some(next)
     }
+}
+
+/// Whether the text after a `${` goes on like `NAME:-word` or `NAME+word`. In a pattern, as in
+/// `NAME#'*'`, an apostrophe is always a quote.
+fn has_default(expansion: &str) -> bool {
+    expansion
+        .trim_start_matches(|next: char| next.is_ascii_alphanumeric() || "_:".contains(next))
+        .starts_with(['-', '=', '?', '+'])
 }

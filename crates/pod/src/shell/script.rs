@@ -3,7 +3,7 @@
 //! The kubelet signals only the container's main process, and a shell does not forward signals. The
 //! script must therefore `exec` the command, outside of any pipeline, subshell or background job.
 
-use super::{Command, Flow, active_text, is_convene, split};
+use super::{Command, Flow, Scanner, active_text, is_convene, split};
 use convene_consul::config::entrypoint::is_consul;
 
 /// The shell's builtins that run another command. Neither `exec` nor convene can execute them.
@@ -34,12 +34,24 @@ pub enum ScriptRewrite {
 pub struct Script<'a> {
     text: &'a str,
     commands: Vec<Command>,
+    is_unterminated: bool,
 }
 
 impl<'a> Script<'a> {
     pub fn parse(text: &'a str) -> Self {
-        let commands = split(text);
-        Self { text, commands }
+        let scan = Scanner::new(text).finish();
+        Self {
+            text,
+            commands: scan.commands,
+            is_unterminated: scan.is_unterminated,
+        }
+    }
+
+    /// Returns the line of a command whose quote or substitution never ends, if no agent starts
+    /// before it. The rest of the script may then start one.
+    pub fn line_that_may_hide_agent(&self) -> Option<usize> {
+        (self.is_unterminated && self.agent_calls().is_empty())
+            .then(|| self.line(self.commands.last().map_or(0, start)))
     }
 
     /// Puts `exec` and `prefix` in front of the agent, which must be the script's last command.
