@@ -170,6 +170,12 @@ impl Placement {
         }
     }
 
+    /// Whether the change adds an `exec` that disables the script's `trap … EXIT`.
+    pub fn disables_exit_trap(&self, container: &Value) -> bool {
+        matches!(self, Self::Script(_) | Self::AddExec(_))
+            && inline_script(container).is_some_and(|(.., it)| Script::parse(it).runs_exit_trap())
+    }
+
     pub fn apply(&self, container: &mut Value) {
         match self {
             Self::Command(words) => {

@@ -183,6 +183,25 @@ fn unterminated_script_is_refused_only_in_consuls_container() {
 }
 
 #[test]
+fn warns_only_if_the_added_exec_disables_an_exit_trap() {
+    for (script, count) in [
+        ("trap 'rm /tmp/a' EXIT\nconsul agent -server", 1),
+        (
+            "trap -- clean INT 0; convene run -- consul agent -server",
+            1,
+        ),
+        ("trap 'rm /tmp/a' EXIT\nexec consul agent -server", 0),
+        ("trap clean EXIT; trap - EXIT; consul agent -server", 0),
+        ("trap 'echo EXIT' HUP; consul agent -server", 0),
+    ] {
+        let script = format!("{script} -data-dir=/consul/data");
+        let warnings =
+            warnings(&stateful_set(&json!({"command": ["sh", "-c", script]})).to_string());
+        assert_eq!(warnings.concat().matches("trap").count(), count, "{script}");
+    }
+}
+
+#[test]
 fn server_that_is_started_indirectly_is_refused_instead_of_skipped() {
     let env = json!([{"name": "SCRIPT", "value": "exec consul agent -server"}]);
     for command in [

@@ -82,6 +82,16 @@ impl<'a> Script<'a> {
         }
     }
 
+    /// Whether the shell runs a `trap … EXIT` after its last command, which `exec` prevents.
+    pub fn runs_exit_trap(&self) -> bool {
+        let is_exit = |signal: &str| signal == "0" || signal.eq_ignore_ascii_case("EXIT");
+        let mut actions = (self.commands.iter()).filter_map(|it| trap_action(it, is_exit));
+        actions
+            .next_back()
+            .is_some_and(|it| !["", "-"].contains(&it))
+            && !self.commands.last().is_some_and(replaces_shell)
+    }
+
     /// Returns the number of the first line whose [active text](active_text) contains `text`.
     pub fn line_with(&self, text: &str) -> Option<usize> {
         let active = active_text(self.text);
@@ -117,7 +127,7 @@ impl<'a> Script<'a> {
     /// signal.
     fn forwards_sigterm(&self) -> bool {
         let waits = |commands: &[Command]| commands.iter().any(|it| it.program() == "wait");
-        let mut actions = self.commands.iter().filter_map(sigterm_action);
+        let mut actions = (self.commands.iter()).filter_map(|it| trap_action(it, may_be_sigterm));
         actions.any(|action| waits(&self.commands) || waits(&split(action)))
     }
 
@@ -162,14 +172,16 @@ fn start(call: &Command) -> usize {
     span.map_or(0, |span| span.start)
 }
 
-/// Returns the action of a `trap` command whose signals may include SIGTERM.
-fn sigterm_action(command: &Command) -> Option<&str> {
+/// Returns the action of a `trap` command, if one of its signals is wanted.
+fn trap_action(command: &Command, is_wanted: fn(&str) -> bool) -> Option<&str> {
     let mut words = command.words.iter().filter(|word| *word != "--");
     words.next().filter(|program| *program == "trap")?;
     let action = words.next()?;
-    words
-        .any(|it| it.contains('$') || ["TERM", "SIGTERM", "15"].contains(&&*it.to_uppercase()))
-        .then_some(action)
+    words.any(|signal| is_wanted(signal)).then_some(action)
+}
+
+fn may_be_sigterm(signal: &str) -> bool {
+    signal.contains('$') || ["TERM", "SIGTERM", "15"].contains(&&*signal.to_uppercase())
 }
 
 fn replaces_shell(call: &Command) -> bool {
