@@ -19,6 +19,7 @@ mod options;
 mod plan;
 mod ports;
 mod read;
+mod rollouts;
 mod summary;
 mod template;
 mod typed;
@@ -32,6 +33,7 @@ use convene_report::Failure;
 use documents::Manifest;
 use plan::Plan;
 use read::Servers;
+use rollouts::Rollout;
 use serde_json::Value;
 use typed::{ConfigMaps, TypedObjects};
 use values::name;
@@ -73,7 +75,7 @@ fn transform(text: &str, image: &str, options: &Options) -> Result<Injected, Fai
     let mut manifest = Manifest::read(text)?;
     let input: Vec<Value> = manifest.objects().cloned().collect();
     let config_maps = ConfigMaps::of(&input);
-    let (mut report, mut summaries) = (Vec::new(), Vec::new());
+    let (mut report, mut summaries, mut rollouts) = (Vec::new(), Vec::new(), Vec::new());
     // Iterate in reverse, because inserting objects before a StatefulSet shifts later positions.
     for (position, set) in manifest.positions().into_iter().zip(&input).rev() {
         if set["kind"] != "StatefulSet" {
@@ -96,6 +98,7 @@ fn transform(text: &str, image: &str, options: &Options) -> Result<Injected, Fai
         let applied = apply::apply(&plan, &mut manifest, position);
         let output: Vec<Value> = manifest.objects().cloned().collect();
         let checked = check::check(&applied.set, &output, options)?;
+        rollouts.extend(Rollout::of(&servers, &applied.set));
         let fields = fields::touched(set, &applied);
         let mut lines = vec![format!("{title}:")];
         for (label, texts) in [
@@ -139,6 +142,7 @@ fn transform(text: &str, image: &str, options: &Options) -> Result<Injected, Fai
     }
     // The warnings and next steps come last, where they are seen.
     report.extend(summaries.into_iter().rev());
+    report.extend(rollouts::next_step(&rollouts));
     Ok(Injected { manifest, report })
 }
 

@@ -11,6 +11,7 @@ pub mod token;
 use crate::objects::shared_name;
 use crate::options::Options;
 use crate::read::Servers;
+use crate::read::address::{advertised_service, fixed_address};
 use crate::read::config::{WanJoin, probe_port, wan_join};
 use crate::read::placement::{PROBE_PORT_VAR, Placement};
 use crate::read::rbac::custom_account;
@@ -57,6 +58,10 @@ pub struct Plan {
     pub declines_services: bool,
     /// The headless Service for which a start script may wait.
     pub awaited_service: Option<String>,
+    /// The user's Service whose ClusterIP the agent advertises.
+    pub advertised_service: Option<String>,
+    /// Whether the agent's config sets an address, which convene then does not replace.
+    pub has_fixed_address: bool,
     /// The objects that convene needs, including any that the manifest already has.
     pub companions: Vec<Value>,
     /// The generated objects that the user no longer wants.
@@ -114,6 +119,8 @@ impl Plan {
             loses_default_token: loses_default_token(servers),
             declines_services,
             awaited_service: service.filter(|name| may_wait_for_dns(agent, name)),
+            advertised_service: advertised_service(servers).map(|it| name(it).to_owned()),
+            has_fixed_address: fixed_address(agent).is_some(),
             companions: companions::objects(servers, &builder, failover, has_services)?,
             unwanted: match failover {
                 FastFailover::Revoked => builder.failover_access().into(),

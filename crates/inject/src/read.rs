@@ -1,6 +1,7 @@
 //! The first stage: finds the Consul servers in a StatefulSet, and reads facts about them. The
 //! [check](crate::check) reads the output in the same way.
 
+pub mod address;
 pub mod config;
 pub mod placement;
 pub mod rbac;
@@ -177,15 +178,17 @@ impl<'a> Servers<'a> {
     /// Returns the PodDisruptionBudget that the manifest has for the servers.
     pub fn own_budget(&self) -> Option<&Value> {
         self.manifest.iter().find(|object| {
-            let selector = &object["spec"]["selector"];
             object["kind"] == "PodDisruptionBudget"
                 && may_share_namespace(object, self.set)
-                && selector.is_object()
-                && self
-                    .pod_names()
-                    .take(self.replicas().max(1))
-                    .any(|pod| selects_pod(&typed(selector), &self.objects.spec, &pod))
+                && self.has_pod_matching(&object["spec"]["selector"])
         })
+    }
+
+    /// Whether a label selector matches at least one server, perhaps by the name of its Pod.
+    pub fn has_pod_matching(&self, selector: &Value) -> bool {
+        let mut pods = self.pod_names().take(self.replicas().max(1));
+        selector.is_object()
+            && pods.any(|pod| selects_pod(&typed(selector), &self.objects.spec, &pod))
     }
 
     /// Returns the ConfigMaps in the manifest that the Pod refers to.

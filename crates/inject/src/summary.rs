@@ -17,7 +17,7 @@ pub fn summarize(before: &Value, plan: &Plan, applied: &Applied) -> Vec<String> 
         lines.push("added the labels, annotations and settings that convene relies on".to_owned());
     }
     let by_kind = applied.created.chunk_by(|a, b| a["kind"] == b["kind"]);
-    lines.extend(by_kind.map(|objects| created(objects, name(before))));
+    lines.extend(by_kind.map(|objects| created(objects, name(before), plan)));
     for update in &applied.updated {
         lines.push(format!("updated {} {}", title(&update.after), update.why));
     }
@@ -115,10 +115,16 @@ fn stateful_set_changes(before: &Value, after: &Value, plan: &Plan) -> Vec<Strin
 }
 
 /// Describes new objects of one kind.
-fn created(objects: &[Value], stateful_set: &str) -> String {
+fn created(objects: &[Value], stateful_set: &str, plan: &Plan) -> String {
     let what = match objects[0]["kind"].as_str().unwrap_or_default() {
+        "Service" if plan.has_fixed_address => &format!(
+            "{} Services, which stay unused while the agent's config sets its address",
+            objects.len()
+        ),
         "Service" => &format!(
-            "{} Services, so that each server keeps its address and its vote",
+            "{} Services, so that each server keeps its address and its vote. The servers will \
+             advertise these ClusterIPs, which other datacenters and agents outside Kubernetes \
+             cannot reach",
             objects.len()
         ),
         "ServiceAccount" => "a ServiceAccount, so that only the servers get convene's permissions",

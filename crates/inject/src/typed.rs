@@ -69,7 +69,7 @@ impl TypedObjects {
     pub fn add_services(&mut self, set: &Value, manifest: &[Value]) {
         for object in manifest {
             if object["kind"] == "Service" && may_share_namespace(object, set) {
-                self.services.push(convert(object, parse::service));
+                self.services.push(typed_service(object));
             }
         }
     }
@@ -110,6 +110,10 @@ fn has_sign_of_consul(container: &Value) -> bool {
 pub fn typed<T: DeserializeOwned + Default>(value: &Value) -> T {
     // Parse text as the Kubernetes client does. `from_value` would compile every type once more.
     convert(value, |json| serde_json::from_str(json))
+}
+
+pub fn typed_service(object: &Value) -> Service {
+    convert(object, parse::service)
 }
 
 fn convert<T: Default>(value: &Value, parse: fn(&str) -> serde_json::Result<T>) -> T {

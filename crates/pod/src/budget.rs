@@ -20,7 +20,7 @@ pub fn only_stateful_pods(mut selector: LabelSelector) -> LabelSelector {
     selector
 }
 
-/// Whether a budget's selector matches the StatefulSet's Pod with this name.
+/// Whether a selector matches the StatefulSet's Pod with this name.
 pub fn selects_pod(selector: &LabelSelector, stateful_set: &StatefulSetSpec, pod: &str) -> bool {
     let mut labels = pod_labels(stateful_set);
     labels.insert(POD_NAME_LABEL.to_owned(), pod.to_owned());

@@ -7,7 +7,8 @@ use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::ResourceExt;
 use kube::core::{Selector, SelectorExt};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 pub type Labels = BTreeMap<String, String>;
 
@@ -32,6 +33,15 @@ pub fn service_selects(service: &Service, labels: &Labels) -> bool {
 pub fn publishes_not_ready(service: &Service) -> bool {
     let spec = service.spec.as_ref();
     spec.and_then(|spec| spec.publish_not_ready_addresses) == Some(true)
+}
+
+/// Returns a Service's addresses, one for each of its IP families.
+pub fn cluster_ips(service: &Service) -> BTreeSet<IpAddr> {
+    let ips = service.spec.iter().flat_map(|spec| {
+        let ips_per_family = spec.cluster_ips.iter().flatten();
+        ips_per_family.chain(&spec.cluster_ip)
+    });
+    ips.filter_map(|ip| ip.parse().ok()).collect()
 }
 
 pub fn is_headless(service: &Service) -> bool {

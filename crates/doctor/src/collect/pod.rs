@@ -4,12 +4,11 @@ use crate::cluster::slow::SETTLE_TIME;
 use crate::cluster::{PodState, Server};
 use convene_kubernetes::pod::{addresses, has_condition, is_ready, revision, unmet_condition};
 use convene_kubernetes::zones::ZONE;
+use convene_pod::discovery::cluster_ips;
 use convene_report::Reason;
-use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Node, Pod, Service};
+use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Node, Pod};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
-use std::collections::BTreeSet;
-use std::net::IpAddr;
 
 /// How long a new Pod may normally remain unscheduled, for example while its volume is provisioned.
 const SCHEDULING_TIMEOUT: SignedDuration = SignedDuration::from_secs(15);
@@ -64,15 +63,6 @@ pub fn read(server: &mut Server, container: &str, node: Option<&Node>, now: Time
     server
         .addresses
         .extend(service.into_iter().flat_map(cluster_ips));
-}
-
-/// Returns a Service's addresses, one for each of its IP families.
-pub fn cluster_ips(service: &Service) -> BTreeSet<IpAddr> {
-    let ips = service.spec.iter().flat_map(|spec| {
-        let ips_per_family = spec.cluster_ips.iter().flatten();
-        ips_per_family.chain(&spec.cluster_ip)
-    });
-    ips.filter_map(|ip| ip.parse().ok()).collect()
 }
 
 /// Marks a container as restarting instead of crashed if a rescue killed its agent. `last_step_at`

@@ -10,10 +10,9 @@ pub(super) fn update(plan: &Plan, set: &Value, object: &mut Value) -> Option<&'s
     if plan.loses_default_token && extend_binding(set, &plan.account, object) {
         return Some("so that the new ServiceAccount keeps the permissions of `default`");
     }
-    publish_unready_pods(set, plan.awaited_service.as_deref()?, object).then_some(
-        "with publishNotReadyAddresses, since a start script may wait for a server's DNS name. DNS \
-         now also returns unready and terminating Pods",
-    )
+    let why = reason_to_publish_unready_pods(plan, set, object)?;
+    object["spec"]["publishNotReadyAddresses"] = json!(true);
+    Some(why)
 }
 
 /// Adds the new ServiceAccount to `object` if `object` is a binding for the ServiceAccount
@@ -45,20 +44,31 @@ fn extend_binding(set: &Value, account: &str, object: &mut Value) -> bool {
     }
 }
 
-/// Sets `publishNotReadyAddresses` if `object` is the headless Service named `service`. Returns
-/// whether it has changed.
+/// Returns why `object` is a Service that must get `publishNotReadyAddresses`, if it is.
 ///
-/// convene's readiness probe hides a new Pod from that Service until the agent has joined, so a
-/// script that waits for the Pod's name would deadlock. No other Service is changed, because
-/// applications would then be sent to unready and terminating servers.
-fn publish_unready_pods(set: &Value, service: &str, object: &mut Value) -> bool {
-    let is_needed = object["kind"] == "Service"
-        && name(object) == service
-        && may_share_namespace(object, set)
-        && object["spec"]["clusterIP"] == "None"
-        && object["spec"]["publishNotReadyAddresses"] != true;
-    if is_needed {
-        object["spec"]["publishNotReadyAddresses"] = json!(true);
+/// convene's readiness probe hides a new Pod from its Services until the agent has joined, which
+/// deadlocks if joining needs one of them. No other Service is changed, because applications would
+/// then be sent to unready and terminating servers.
+fn reason_to_publish_unready_pods(
+    plan: &Plan,
+    set: &Value,
+    object: &Value,
+) -> Option<&'static str> {
+    if object["kind"] != "Service"
+        || !may_share_namespace(object, set)
+        || object["spec"]["publishNotReadyAddresses"] == true
+    {
+        return None;
     }
-    is_needed
+    if plan.advertised_service.as_deref() == Some(name(object)) {
+        return Some(
+            "with publishNotReadyAddresses, since a server advertises this address, and becomes \
+             ready only if its peers can reach it. The Service now also routes to unready servers",
+        );
+    }
+    let is_awaited = plan.awaited_service.as_deref() == Some(name(object));
+    (is_awaited && object["spec"]["clusterIP"] == "None").then_some(
+        "with publishNotReadyAddresses, since a start script may wait for a server's DNS name. DNS \
+         now also returns unready and terminating Pods",
+    )
 }

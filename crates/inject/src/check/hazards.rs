@@ -53,15 +53,17 @@ pub(super) fn image_warning(servers: &Servers) -> Option<String> {
 
 /// Warns about WAN federation, because other datacenters cannot reach a ClusterIP.
 pub(super) fn other_datacenters_warning(servers: &Servers, options: &Options) -> Option<String> {
-    let fix = match wan_join(&servers.agent) {
+    let alternative = match wan_join(&servers.agent) {
         _ if servers.uses_host_network() || servers.declines_services() => return None,
         WanJoin::No => return None,
         WanJoin::Possible if options.pod_services == Some(true) => return None,
-        WanJoin::Possible => {
-            "set advertise_addr_wan, or pass --pod-services=true if they join none"
-        }
-        WanJoin::Configured => "set advertise_addr_wan",
+        WanJoin::Possible => ", or pass --pod-services=true if they join none",
+        WanJoin::Configured => "",
     };
+    let fix = format!(
+        "set advertise_addr_wan to an address that survives a restart, unlike the Pod \
+         IP{alternative}"
+    );
     let Some(service) = servers.existing_per_pod_service() else {
         return Some(format!(
             "the servers may join other datacenters (retry_join_wan), which cannot reach a \

@@ -4,6 +4,7 @@
 use super::has_services;
 use crate::plan::binary::binary_path;
 use crate::read::Servers;
+use crate::read::address::{advertised_service, fixed_address};
 use crate::read::config::may_need_token;
 use crate::read::rbac::covered_replicas;
 use crate::values::name;
@@ -18,6 +19,7 @@ pub(super) fn mistakes(servers: &Servers) -> Vec<Mistake> {
     let mut mistakes = vec![
         missing_separator(servers),
         start_script_deadlock(servers),
+        unverified_advertised_service(servers),
         init_user_mismatch(servers),
         unwritable_new_volume(servers),
     ];
@@ -234,6 +236,20 @@ fn start_script_deadlock(servers: &Servers) -> Option<Mistake> {
                 "before you apply this, make sure that the Service {name} has \
                  publishNotReadyAddresses: true"
             ),
+        )
+    })
+}
+
+/// Warns about an advertised address that may belong to a Service which `inject` could not change.
+/// This applies to one replica too, since its peers may be in other StatefulSets.
+fn unverified_advertised_service(servers: &Servers) -> Option<Mistake> {
+    (fixed_address(&servers.agent).is_some() && advertised_service(servers).is_none()).then(|| {
+        Mistake::new(
+            Problem::ServerService,
+            "the agent advertises a fixed address. If that routes only to ready Pods, its peers \
+             cannot reach it, so it never passes convene's readiness probe",
+            "before you apply this, make sure that any Service with that address has \
+             publishNotReadyAddresses: true",
         )
     })
 }

@@ -10,6 +10,7 @@
 )]
 
 mod access;
+mod address;
 mod adoption;
 mod failover;
 mod formatting;

@@ -1,0 +1,42 @@
+//! Reads the address that the servers advertise, and finds the user's Service behind it.
+
+use super::Servers;
+use crate::typed::typed_service;
+use crate::values::may_share_namespace;
+use convene_pod::Agent;
+use convene_pod::discovery::cluster_ips;
+use serde_json::{Value, json};
+use std::net::IpAddr;
+
+/// An advertised address that is evidently not the Pod's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FixedAddress {
+    Literal(IpAddr),
+    /// A `*_SERVICE_HOST` variable, which the kubelet sets to the ClusterIP of a Service.
+    ServiceHost,
+}
+
+/// Returns `None` also for a template or another variable, which usually yield the Pod IP.
+pub fn fixed_address(agent: &Agent) -> Option<FixedAddress> {
+    let text = agent.config.text("advertise_addr")?;
+    if text.contains("_SERVICE_HOST") {
+        return Some(FixedAddress::ServiceHost);
+    }
+    let ip: IpAddr = text.trim_matches(['[', ']']).parse().ok()?;
+    (!ip.is_loopback() && !ip.is_unspecified()).then_some(FixedAddress::Literal(ip))
+}
+
+/// Returns the Service in the manifest that selects the servers and has their advertised address.
+pub fn advertised_service<'a>(servers: &Servers<'a>) -> Option<&'a Value> {
+    let Some(FixedAddress::Literal(ip)) = fixed_address(&servers.agent) else {
+        return None;
+    };
+    servers.manifest.iter().find(|object| {
+        let labels = &object["spec"]["selector"];
+        object["kind"] == "Service"
+            && may_share_namespace(object, servers.set)
+            && cluster_ips(&typed_service(object)).contains(&ip)
+            && labels.as_object().is_some_and(|labels| !labels.is_empty())
+            && servers.has_pod_matching(&json!({ "matchLabels": labels }))
+    })
+}

@@ -1,0 +1,56 @@
+//! Warns if applying the output would restart several StatefulSets of one cluster concurrently.
+//! Each has its own rollout and its own restart lock, so nothing makes one wait for another.
+
+use crate::read::Servers;
+use crate::values::name;
+use serde_json::Value;
+
+/// A StatefulSet whose servers restart when the output is applied.
+pub struct Rollout {
+    stateful_set: String,
+    /// `None` if the manifest does not show it.
+    datacenter: Option<String>,
+}
+
+impl Rollout {
+    /// Returns `None` if the StatefulSet `after` has the same Pod template as before.
+    pub fn of(servers: &Servers, after: &Value) -> Option<Self> {
+        let agent = &servers.agent;
+        let datacenter = (agent.config.text("datacenter"))
+            .or(agent.has_all_config.then_some("dc1"))
+            .filter(|name| !name.contains('$'));
+        (servers.set["spec"]["template"] != after["spec"]["template"]).then(|| Self {
+            stateful_set: name(after).to_owned(),
+            datacenter: datacenter.map(str::to_lowercase),
+        })
+    }
+
+    fn may_share_cluster(&self, other: &Self) -> bool {
+        self.datacenter.is_none()
+            || other.datacenter.is_none()
+            || self.datacenter == other.datacenter
+    }
+}
+
+pub fn next_step(rollouts: &[Rollout]) -> Option<String> {
+    let mut names: Vec<&str> = rollouts
+        .iter()
+        .filter(|one| {
+            rollouts
+                .iter()
+                .filter(|it| it.may_share_cluster(one))
+                .count()
+                > 1
+        })
+        .map(|rollout| rollout.stateful_set.as_str())
+        .collect();
+    names.sort_unstable();
+    (!names.is_empty()).then(|| {
+        format!(
+            "next: the StatefulSets {} may be one cluster, and one apply would restart them \
+             together. Apply the other objects first, and then the StatefulSets one at a time, \
+             each once the previous rollout is complete",
+            names.join(", ")
+        )
+    })
+}
