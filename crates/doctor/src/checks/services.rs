@@ -10,9 +10,11 @@ use convene_kubernetes::pod::{addresses, is_terminating};
 use convene_pod::discovery::{cluster_ips, is_headless, publishes_not_ready, service_selects};
 use convene_pod::{Form, checks, joined_command, running_containers};
 use convene_report::Reason;
+use k8s_openapi::api::core::v1::Service;
 use kube::ResourceExt;
 use serde_json::json;
-use std::net::IpAddr;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
 
 /// Finds a discovery Service that is missing, or that hides the servers until they are ready.
 pub fn headless_service(view: &View) -> Option<Finding> {
@@ -51,9 +53,8 @@ pub fn server_service(view: &View) -> Option<Finding> {
         let (service, pod) = (per_pod_service(view, server)?, server.pod.as_ref()?);
         // Ignore a Pod that is being deleted, since a server removes itself from its Service before
         // it stops.
-        // A Service without a selector has endpoints that the user manages.
-        let has_selector = service.spec.as_ref()?.selector.is_some();
-        if has_selector && !service_selects(service, pod.labels()) && !is_terminating(pod) {
+        if has_selector(service) && !service_selects(service, pod.labels()) && !is_terminating(pod)
+        {
             let show_command = commands::show_selector(view, &server.name);
             let fix = format!(
                 "# correct the selector. If you use namePrefix in kustomize, use a namespace \
@@ -72,6 +73,35 @@ pub fn server_service(view: &View) -> Option<Finding> {
             )
         })
     })
+}
+
+/// Finds the user's own Services whose ClusterIPs are servers' addresses, but that route only to
+/// ready Pods. The Raft peers cover the servers of other StatefulSets.
+pub fn advertised_service(view: &View) -> Option<Finding> {
+    // Without convene, the readiness probe may well pass before the server has a leader.
+    if view.objects.agent().form == Form::Plain && view.servers.iter().all(|it| it.is_ready) {
+        return None;
+    }
+    let peers = view.agents().flat_map(|(_, agent)| &agent.peers);
+    let advertised: BTreeSet<IpAddr> = (view.servers.iter())
+        .filter_map(|server| server.addresses.first().copied())
+        .chain(peers.map(SocketAddr::ip))
+        .collect();
+    let names: Vec<String> = (view.objects.services.items_or_empty().iter())
+        .filter(|it| has_selector(it) && !publishes_not_ready(it))
+        .filter(|it| !cluster_ips(it).is_disjoint(&advertised))
+        .map(ResourceExt::name_any)
+        // `server_service` reports the per-Pod Services.
+        .filter(|name| view.servers.iter().all(|server| server.name != *name))
+        .collect();
+    let objects = Vec::from_iter(names.iter().map(|name| format!("service/{name}")));
+    let fixes = Vec::from_iter(names.iter().map(|it| commands::publish_not_ready(view, it)));
+    (!names.is_empty()).then(|| Finding::new(objects.join(" "), "", fixes.join("\n")))
+}
+
+/// A Service without a selector has endpoints that the user manages.
+fn has_selector(service: &Service) -> bool {
+    service.spec.iter().any(|spec| spec.selector.is_some())
 }
 
 /// Finds a Service that still targets a default port that the servers no longer listen on.
@@ -213,6 +243,7 @@ pub fn pre_stop_leave(view: &View) -> Option<Finding> {
 #[cfg(test)]
 pub(super) mod tests {
     use crate::checks::fixtures::*;
+    use crate::checks::server_port::tests::log_failed_vote_request;
 
     pub const CASES: &[CheckCase] = &[
         (
@@ -243,6 +274,11 @@ pub(super) mod tests {
                 );
             },
             |_| (),
+        ),
+        (
+            "ServerService",
+            |view| advertise_own_service(view, json!({})),
+            |view| advertise_own_service(view, json!({"publishNotReadyAddresses": true})),
         ),
         (
             "HeadlessService",
@@ -295,6 +331,60 @@ pub(super) mod tests {
             &mut view.objects.container,
             &json!({"lifecycle": {"preStop": {"exec": {"command": ["sh", "-c", command]}}}}),
         );
+    }
+
+    /// Makes server 2 advertise the ClusterIP of a Service that routes only to ready Pods.
+    fn advertise_own_service(view: &mut View, change: Value) {
+        let spec = json!({"clusterIP": "10.96.0.7", "selector": {"member": "c"}});
+        let mut service = typed(json!({"metadata": {"name": "own"}, "spec": spec}));
+        merge(&mut service, &json!({ "spec": change }));
+        known(&mut view.objects.services).push(service);
+        view.servers[2].addresses.insert(0, [10, 96, 0, 7].into());
+    }
+
+    #[test]
+    fn advertised_service_is_blamed_instead_of_the_network() {
+        for (change, expected) in [
+            (json!({}), "ServerService"),
+            (
+                json!({"publishNotReadyAddresses": true}),
+                "ServerPortClosed",
+            ),
+            (json!({"selector": null}), "ServerPortClosed"),
+            (json!({"clusterIP": "10.96.0.8"}), "ServerPortClosed"),
+        ] {
+            let mut view = example_cluster(3);
+            log_failed_vote_request(&mut view, "10.96.0.7");
+            advertise_own_service(&mut view, change);
+            assert_eq!(reported_checks(&view), [expected, "NoLeader"]);
+            assert_eq!(
+                advises(&view, "patch service/own "),
+                expected == "ServerService"
+            );
+        }
+    }
+
+    #[test]
+    fn advertised_service_of_a_peer_is_reported_unless_plain_servers_are_ready() {
+        let mut view = example_cluster(3);
+        advertise_own_service(&mut view, json!({}));
+        view.servers[2].addresses.remove(0);
+        agent(&mut view, 0)
+            .peers
+            .push("10.96.0.7:8300".parse().unwrap());
+        assert!(super::advertised_service(&view).is_some());
+        remove_convene(&mut view);
+        assert!(super::advertised_service(&view).is_none());
+        view.servers[0].is_ready = false;
+        assert!(super::advertised_service(&view).is_some());
+    }
+
+    fn remove_convene(view: &mut View) {
+        let plain = json!({"command": ["consul"], "args": ["agent", "-server"], "env": null});
+        merge(&mut view.objects.container, &plain);
+        for server in &mut view.servers {
+            server.service = Known::Is(None);
+        }
     }
 
     #[test]

@@ -58,8 +58,12 @@ checks! {
     CertificateRejected Error Cause [Logs, ContainerFiles] certificates::certificate_rejected,
         "The servers reject each other's TLS certificates.",
         explained_by [WrongDatacenter, AuthorityEnds];
+    ServerService Error Cause [Services] services::advertised_service,
+        "A server advertises a Service that routes only to ready Pods, so its peers cannot reach \
+         it after a restart.";
     ServerPortClosed Error Cause [Logs, Agents] server_port::server_port_closed,
-        "The servers are running, but cannot connect to each other's RPC port.";
+        "The servers are running, but cannot connect to each other's RPC port.",
+        explained_by [ServerService];
     DataNotReadable Error Cause [Logs] disks::data_not_readable,
         "The agent cannot start, because it lacks permission to open its data directory.";
     ProbeKillsServers Error Cause [Events, Agents] liveness::probe_kills_servers,
@@ -95,10 +99,11 @@ checks! {
     NoServerFound Error Related [Logs, ContainerFiles] wiring::no_server_found,
         "The DNS name or selector for discovery matches none of the servers.";
     GossipUnreachable Error Related [Logs, ContainerFiles] wiring::gossip_unreachable,
-        "The servers cannot reach each other's gossip port, so they cannot join.";
+        "The servers cannot reach each other's gossip port, so they cannot join.",
+        explained_by [ServerService];
     PeerUnreachable Error Related [Logs, ContainerFiles] wiring::peer_unreachable,
         "The servers discover each other, but get no response on the server RPC port.",
-        explained_by [ServerPortClosed];
+        explained_by [ServerPortClosed, ServerService];
     TooFewServers Error Related [Logs, ContainerFiles] wiring::too_few_servers,
         "Discovery returns fewer servers than a new cluster needs.";
     ExpectUnknown Error Related [Logs, ContainerFiles] wiring::expect_unknown,
