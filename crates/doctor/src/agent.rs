@@ -49,6 +49,8 @@ pub struct AgentState {
     pub catalog: Option<Vec<CatalogNode>>,
     /// Each server's last log index, as reported by autopilot on the leader.
     pub autopilot_health: Option<Vec<ServerHealth>>,
+    /// The number of datacenters in the WAN federation, including this one.
+    pub datacenter_count: Option<usize>,
     /// The number of KV entries.
     pub keys: Option<usize>,
     pub node_id: Option<String>,
@@ -139,6 +141,7 @@ impl AgentState {
             roots,
             keys,
             catalog,
+            datacenters,
             autopilot_state,
             autopilot_config,
         ) = tokio::join!(
@@ -149,6 +152,7 @@ impl AgentState {
             get_if::<CaRoots>(has_data, api, "/v1/connect/ca/roots?stale"),
             count_keys(api, has_data),
             get_if::<Vec<CatalogNode>>(has_data, api, "/v1/catalog/service/consul?stale"),
+            api.get::<Vec<String>>("/v1/catalog/datacenters"),
             get_if::<AutopilotState>(has_leader, api, "/v1/operator/autopilot/state"),
             get_if::<AutopilotConfig>(has_leader, api, "/v1/operator/autopilot/configuration"),
         );
@@ -197,6 +201,7 @@ impl AgentState {
             // A server always lists itself, so an empty list means that ACLs filtered it.
             members: members.ok().filter(|all| !all.is_empty()),
             catalog: catalog.filter(|all| !all.is_empty()),
+            datacenter_count: datacenters.ok().map(|names| names.len()),
             // ACLs filter keys silently, so trust a count of zero only if the token could read the
             // Raft configuration.
             keys: keys.filter(|count| has_applied_log && (*count > 0 || raft.is_some())),

@@ -38,6 +38,7 @@ pub struct Settings {
     pub node_name: Option<String>,
     pub node_id: Option<String>,
     pub advertise: Option<IpAddr>,
+    pub advertise_wan: Option<IpAddr>,
     /// Whether the server bootstraps a single-server cluster if it has no data.
     pub bootstraps_alone: bool,
     /// Whether `acl.tokens.default` is set, which applies to requests without a token.
@@ -127,6 +128,7 @@ impl Settings {
             node_name: config.text("node_name").map(str::to_owned),
             node_id: config.node_id(),
             advertise: config.text("advertise_addr").and_then(|ip| ip.parse().ok()),
+            advertise_wan: (config.text("advertise_addr_wan")).and_then(|ip| ip.parse().ok()),
             bootstraps_alone: config.bootstraps_alone(),
             has_default_token: config.has_default_token(),
             gossip_key: config.text("encrypt").map(KeyId::of),

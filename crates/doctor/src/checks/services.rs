@@ -213,16 +213,30 @@ fn add_convene_advice(view: &View) -> String {
     } else {
         ""
     };
+    let inject = if is_federated_over_pod_ips(view) {
+        "run the servers with convene, but without per-Pod Services, whose ClusterIPs the other \
+         datacenters cannot reach: `convene inject --pod-services=false FILE`"
+    } else {
+        "run the servers with convene, and give each a per-Pod Service. `convene inject FILE` \
+         adds both to your manifest"
+    };
     commands::helm_fix_or(
         view,
         &format!(
             "set server.image to an image that contains convene, as in \
              docs/migrate.md#hashicorps-chart{upgrade}"
         ),
-        "run the servers with convene, and give each a per-Pod Service. `convene inject FILE` \
-         adds both to your manifest: docs/statefulset.md"
-            .to_owned(),
+        format!("{inject}: docs/statefulset.md"),
     )
+}
+
+/// Whether a server knows another datacenter, and has no WAN address other than its Pod's.
+fn is_federated_over_pod_ips(view: &View) -> bool {
+    view.agents().any(|(server, agent)| {
+        let pod_ips = server.pod.as_ref().map(addresses).unwrap_or_default();
+        let wan_address = server.settings.advertise_wan.or(server.settings.advertise);
+        agent.datacenter_count > Some(1) && wan_address.is_none_or(|ip| pod_ips.contains(&ip))
+    })
 }
 
 /// Finds a preStop hook that runs `consul leave`, although the servers have stable addresses.
@@ -242,6 +256,7 @@ pub fn pre_stop_leave(view: &View) -> Option<Finding> {
 
 #[cfg(test)]
 pub(super) mod tests {
+    use crate::agent::settings::Settings;
     use crate::checks::fixtures::*;
     use crate::checks::server_port::tests::log_failed_vote_request;
 
@@ -377,6 +392,28 @@ pub(super) mod tests {
         assert!(super::advertised_service(&view).is_none());
         view.servers[0].is_ready = false;
         assert!(super::advertised_service(&view).is_some());
+    }
+
+    #[test]
+    fn servers_that_are_federated_over_pod_ips_are_advised_against_services() {
+        for (datacenter_count, flag, expected) in [
+            (Some(2), "-ui", true),
+            (Some(2), "-advertise-wan=POD_IP", true),
+            (Some(2), "-advertise-wan=192.0.2.7", false),
+            (Some(2), "-advertise=192.0.2.7", false),
+            (Some(1), "-ui", false),
+            (None, "-ui", false),
+        ] {
+            let mut view = example_cluster(3);
+            remove_convene(&mut view);
+            agents(&mut view).for_each(|agent| agent.datacenter_count = datacenter_count);
+            for server in &mut view.servers {
+                let flag = flag.replace("POD_IP", &server.addresses[0].to_string());
+                server.settings = Settings::read(["agent", &flag], []);
+            }
+            let fix = super::server_address(&view).unwrap().fix;
+            assert_eq!(fix.contains("--pod-services=false"), expected, "{flag}");
+        }
     }
 
     fn remove_convene(view: &mut View) {
