@@ -12,6 +12,7 @@ pub mod args;
 mod environment;
 mod resolve;
 mod started;
+mod template;
 
 pub use address::Advertise;
 pub use environment::{Environment, data_dir_of, is_on_volume};

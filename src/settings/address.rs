@@ -1,6 +1,6 @@
 //! Parses the addresses in the agent's config, and detects the Pod IPs.
 
-use super::{Config, Environment};
+use super::{Config, Environment, template};
 use convene_consul::config::AgentConfig;
 use convene_consul::sockets::Listeners;
 use std::collections::BTreeSet;
@@ -143,38 +143,13 @@ pub(super) fn parse_address(text: &str, env: &Environment) -> Option<IpAddr> {
         .strip_prefix("{{")
         .and_then(|text| text.strip_suffix("}}"))
     {
-        Some(template) => evaluate_template(template.trim(), &env.interfaces),
+        Some(template) => template::evaluate(template.trim(), &env.interfaces),
         None => text
             .split_whitespace()
             .next()?
             .trim_matches(['[', ']'])
             .parse()
             .ok(),
-    }
-}
-
-/// Evaluates a go-sockaddr template against `interfaces`. `None` if only Consul can evaluate it.
-///
-/// convene needs the result before the agent starts, so it cannot query the agent. A `bind_addr`
-/// template usually yields the Pod IP, and convene must recognize that to advertise the per-Pod
-/// Service instead.
-fn evaluate_template(template: &str, interfaces: &[(String, IpAddr)]) -> Option<IpAddr> {
-    if let Some(name) = template.strip_prefix("GetInterfaceIP") {
-        let name = name.trim().trim_matches(['"', '`']);
-        return interfaces
-            .iter()
-            .find(|(interface, _)| interface == name)
-            .map(|(_, ip)| *ip);
-    }
-    // Most Pods have a single non-loopback IPv4 address, which any template that does not select
-    // loopback must yield.
-    let mut candidates = interfaces
-        .iter()
-        .map(|(_, ip)| *ip)
-        .filter(|ip| ip.is_ipv4() && !ip.is_loopback());
-    match (candidates.next(), candidates.next()) {
-        (Some(only), None) if !template.contains("loopback") => Some(only),
-        _ => None,
     }
 }
 
@@ -199,52 +174,4 @@ pub(super) fn pod_ips_from_env(
         }
     }
     None
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn templates_are_evaluated_only_if_unambiguous() {
-        let evaluate_on = |names_and_ips: &[(&str, &str)], template: &str| {
-            let interfaces: Vec<_> = names_and_ips
-                .iter()
-                .map(|(name, ip)| ((*name).to_owned(), ip.parse().unwrap()))
-                .collect();
-            evaluate_template(template, &interfaces).map(|ip| ip.to_string())
-        };
-        let one_network = [
-            ("lo", "127.0.0.1"),
-            ("eth0", "10.0.0.1"),
-            ("eth0", "fe80::1"),
-        ];
-        let two_networks = [
-            ("lo", "127.0.0.1"),
-            ("eth0", "10.0.0.1"),
-            ("net1", "192.168.0.1"),
-        ];
-        for (interfaces, template, expected) in [
-            (&one_network, "GetPrivateIP", Some("10.0.0.1")),
-            (
-                &one_network,
-                "GetAllInterfaces | include \"flags\" \"loopback\" | attr \"address\"",
-                None,
-            ),
-            (&two_networks, "GetPrivateIP", None),
-            (
-                &two_networks,
-                "GetInterfaceIP \"net1\"",
-                Some("192.168.0.1"),
-            ),
-            (&two_networks, "GetInterfaceIP `lo`", Some("127.0.0.1")),
-            (&two_networks, "GetInterfaceIP \"eth7\"", None),
-        ] {
-            assert_eq!(
-                evaluate_on(interfaces, template).as_deref(),
-                expected,
-                "{template}"
-            );
-        }
-    }
 }
