@@ -26,6 +26,7 @@ mod reader;
 mod scripts;
 mod secrets;
 mod size;
+mod styles;
 mod summary;
 mod wired;
 
