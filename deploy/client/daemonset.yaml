@@ -11,10 +11,12 @@ spec:
     matchLabels: {app.kubernetes.io/name: consul, app.kubernetes.io/component: client}
   template:
     metadata:
+      # Without enable-ds-eviction, the cluster autoscaler would evict a client before its applications.
       labels:
         app.kubernetes.io/component: client
         app.kubernetes.io/name: consul
       annotations:
+        cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
         kubectl.kubernetes.io/default-container: consul
     spec:
       # A client needs up to 4 s to leave the cluster.

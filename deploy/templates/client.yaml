@@ -20,7 +20,9 @@ spec:
       {{- $annotations := dict
         "checksum/config" (include "convene.checksum" (list (include "convene.clientFiles" .)))
         "kubectl.kubernetes.io/default-container" "consul"
+        "cluster-autoscaler.kubernetes.io/enable-ds-eviction" "false"
       }}
+      # Without enable-ds-eviction, the cluster autoscaler would evict a client before its applications.
       {{- include "convene.podMetadata" (dict "context" . "component" "client" "annotations" $annotations) | nindent 6 }}
     spec:
       # A client needs up to 4 s to leave the cluster.

@@ -167,6 +167,22 @@ cases:
     object: StatefulSet consul-server
     field: /spec/template/metadata/annotations/scrape
     expected: "true"
+  - values: {client: {enabled: true}}
+    object: DaemonSet consul-client
+    field: /spec/template/metadata/annotations/cluster-autoscaler.kubernetes.io~1enable-ds-eviction
+    expected: "false"
+  - values: {client: {enabled: true}, podAnnotations: {cluster-autoscaler.kubernetes.io/enable-ds-eviction: true}}
+    object: DaemonSet consul-client
+    field: /spec/template/metadata/annotations/cluster-autoscaler.kubernetes.io~1enable-ds-eviction
+    expected: "true"
+  - values: {secure: true}
+    object: Deployment consul-secure
+    field: /spec/template/spec/containers/0/readinessProbe/exec/command
+    expected: [cat, /tmp/complete]
+  - values: {secure: true}
+    object: Deployment consul-secure
+    field: /spec/template/spec/containers/0/livenessProbe/exec/command
+    expected: [cat, /tmp/complete]
   - values: {podLabels: {team: 12345678}}
     object: StatefulSet consul-server
     field: /spec/template/metadata/labels/team
