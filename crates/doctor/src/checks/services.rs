@@ -42,7 +42,7 @@ pub fn headless_service(view: &View) -> Option<Finding> {
     }
     let fix = format!(
         "# if applications use this Service, first create a separate one for them\n{}",
-        commands::publish_not_ready(view, name)
+        commands::publish_not_ready(view, &object)
     );
     Some(Finding::new(object, "", fix))
 }
@@ -69,7 +69,7 @@ pub fn server_service(view: &View) -> Option<Finding> {
         (!publishes_not_ready(service)).then(|| {
             (
                 details.to_owned(),
-                commands::publish_not_ready(view, &server.name),
+                commands::publish_not_ready(view, &format!("service/{}", server.name)),
             )
         })
     })
@@ -87,16 +87,17 @@ pub fn advertised_service(view: &View) -> Option<Finding> {
         .filter_map(|server| server.addresses.first().copied())
         .chain(peers.map(SocketAddr::ip))
         .collect();
-    let names: Vec<String> = (view.objects.services.items_or_empty().iter())
+    let services: Vec<String> = (view.objects.services.items_or_empty().iter())
         .filter(|it| has_selector(it) && !publishes_not_ready(it))
         .filter(|it| !cluster_ips(it).is_disjoint(&advertised))
         .map(ResourceExt::name_any)
         // `server_service` reports the per-Pod Services.
         .filter(|name| view.servers.iter().all(|server| server.name != *name))
+        .map(|name| format!("service/{name}"))
         .collect();
-    let objects = Vec::from_iter(names.iter().map(|name| format!("service/{name}")));
-    let fixes = Vec::from_iter(names.iter().map(|it| commands::publish_not_ready(view, it)));
-    (!names.is_empty()).then(|| Finding::new(objects.join(" "), "", fixes.join("\n")))
+    let objects = services.join(" ");
+    (!services.is_empty())
+        .then(|| Finding::new(&objects, "", commands::publish_not_ready(view, &objects)))
 }
 
 /// A Service without a selector has endpoints that the user manages.

@@ -35,8 +35,8 @@ pub(super) fn warnings(
     let mut warnings = Vec::from_iter(lost_entrypoint_warning(servers, placement));
     if placement.disables_exit_trap(servers.container()) {
         warnings.push(
-            "the added `exec` replaces the shell, so the script's `trap … EXIT` no longer runs when \
-             the agent exits: if you need that cleanup, run it at the start of the script"
+            "the added `exec` replaces the shell, so the script's `trap … EXIT` no longer runs \
+             when the agent exits: if you need that cleanup, run it at the start of the script"
                 .to_owned(),
         );
     }

@@ -18,11 +18,11 @@ pub fn patch_live(view: &View, object: &str, change: &Value) -> String {
     kubectl(view, &format!("patch {object} -p {}", quoted_json(change)))
 }
 
-/// Returns the command that sets `publishNotReadyAddresses` on a Service.
-pub fn publish_not_ready(view: &View, service: &str) -> String {
+/// Returns the command that sets `publishNotReadyAddresses` on objects such as `service/consul`.
+pub fn publish_not_ready(view: &View, objects: &str) -> String {
     patch(
         view,
-        &format!("service/{service}"),
+        objects,
         &json!({"spec": {"publishNotReadyAddresses": true}}),
     )
 }
