@@ -278,11 +278,15 @@ impl AgentConfig {
             || self.port("ports.https").is_some()
     }
 
+    /// The datacenter's name in lowercase, as Consul uses it.
+    pub fn datacenter(&self) -> String {
+        self.text("datacenter").unwrap_or("dc1").to_lowercase()
+    }
+
     /// The hostname in every server certificate: `server.DATACENTER.DOMAIN`.
     pub fn rpc_server_name(&self) -> String {
-        let datacenter = self.text("datacenter").unwrap_or("dc1").to_lowercase();
         let domain = self.text("domain").unwrap_or("consul").trim_matches('.');
-        format!("server.{datacenter}.{domain}")
+        format!("server.{}.{domain}", self.datacenter())
     }
 
     /// The configured node ID, in lowercase. It takes precedence over the ID stored on the volume.

@@ -16,12 +16,11 @@ impl Rollout {
     /// Returns `None` if the StatefulSet `after` has the same Pod template as before.
     pub fn of(servers: &Servers, after: &Value) -> Option<Self> {
         let agent = &servers.agent;
-        let datacenter = (agent.config.text("datacenter"))
-            .or(agent.has_all_config.then_some("dc1"))
-            .filter(|name| !name.contains('$'));
+        let is_shown = agent.has_all_config || agent.config.text("datacenter").is_some();
+        let datacenter = agent.config.datacenter();
         (servers.set["spec"]["template"] != after["spec"]["template"]).then(|| Self {
             stateful_set: name(after).to_owned(),
-            datacenter: datacenter.map(str::to_lowercase),
+            datacenter: (is_shown && !datacenter.contains('$')).then_some(datacenter),
         })
     }
 
