@@ -6,10 +6,6 @@ use super::*;
 const EARLIER_OUTPUT: &str = include_str!("earlier-output.yaml");
 const ARGO_OPTIONS: &str = "argocd.argoproj.io/sync-options";
 
-fn parse(manifest: &str) -> Vec<Value> {
-    serde_saphyr::from_multiple(manifest).unwrap()
-}
-
 #[test]
 fn objects_that_the_servers_need_outlive_a_revert() {
     let expected = json!({

@@ -13,7 +13,7 @@ fn run(manifest: &str, fast_failover: Option<bool>) -> Injected {
 }
 
 fn parse(manifest: &str) -> Vec<Value> {
-    without_lists(serde_saphyr::from_multiple(manifest).unwrap())
+    without_lists(super::parse(manifest))
 }
 
 fn as_list(objects: &[Value]) -> Value {

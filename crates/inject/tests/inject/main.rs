@@ -64,6 +64,12 @@ fn refused(manifest: &str) -> Reason {
     inject_with(manifest, IMAGE).unwrap_err().reason
 }
 
+/// Parses each YAML document of a manifest.
+#[track_caller]
+fn parse(manifest: &str) -> Vec<Value> {
+    serde_saphyr::from_multiple(manifest).unwrap_or_else(|error| panic!("{error}:\n{manifest}"))
+}
+
 /// Counts null fields. Kubernetes rejects an unknown field even if it is null.
 fn nulls(documents: &[Value]) -> usize {
     json!(documents).to_string().matches("\":null").count()
@@ -75,8 +81,7 @@ fn objects(manifest: &str) -> Vec<Value> {
     let first = inject(manifest);
     let second = convene_inject::inject(&first.manifest, IMAGE).unwrap();
     assert_eq!(second.manifest, first.manifest, "{:?}", second.report);
-    let documents: Vec<Value> = serde_saphyr::from_multiple(&first.manifest).unwrap();
-    let given: Vec<Value> = serde_saphyr::from_multiple(manifest).unwrap();
+    let (documents, given) = (parse(&first.manifest), parse(manifest));
     assert!(nulls(&documents) <= nulls(&given), "{}", first.manifest);
     without_lists(documents)
 }

@@ -139,10 +139,6 @@ fn is_filled(value: &Value) -> bool {
         || value.as_array().is_some_and(|it| !it.is_empty())
 }
 
-fn parse(text: &str) -> Vec<Value> {
-    serde_saphyr::from_multiple(text).unwrap_or_else(|error| panic!("{error}:\n{text}"))
-}
-
 #[test]
 fn every_style_yields_the_same_objects_and_survives_a_rerun() {
     let input = manifest();

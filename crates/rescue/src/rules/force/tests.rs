@@ -57,12 +57,17 @@ fn never_forces_a_leader_that_could_not_restart_as_one() {
     ]);
 }
 
-#[test]
-fn waits_for_a_scaled_down_server_that_still_has_a_pod() {
-    let mut view = leaderless(4);
+fn two_disks_lost_after_scaling_down_from(size: usize) -> View {
+    let mut view = leaderless(size);
     scale(&mut view, 3);
     (1..3).for_each(|number| lose_disk(&mut view, number));
     set_voters(agent(&mut view, 0), &[0, 1, 2]);
+    view
+}
+
+#[test]
+fn waits_for_a_scaled_down_server_that_still_has_a_pod() {
+    let mut view = two_disks_lost_after_scaling_down_from(4);
     view.outside_replica_range[0].state = PodState::Transitioning("is terminating".into());
     assert_eq!(outcome(&view), Err(Needs::Time));
     // Its PVC cannot be deleted yet.
@@ -156,10 +161,7 @@ fn external_voter_is_presumed_alive_until_declared_lost() {
 
 #[test]
 fn servers_on_pvcs_of_an_earlier_cluster_are_not_started() {
-    let mut view = leaderless(5);
-    scale(&mut view, 3);
-    (1..3).for_each(|number| lose_disk(&mut view, number));
-    set_voters(agent(&mut view, 0), &[0, 1, 2]);
+    let mut view = two_disks_lost_after_scaling_down_from(5);
     assert_eq!(
         outcome(&view),
         Ok(vec![save(&[0]), force_leader(0, &[1, 2, 3, 4])])
