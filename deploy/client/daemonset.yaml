@@ -11,7 +11,7 @@ spec:
     matchLabels: {app.kubernetes.io/name: consul, app.kubernetes.io/component: client}
   template:
     metadata:
-      # Without enable-ds-eviction, the cluster autoscaler would evict a client before its applications.
+      # Without enable-ds-eviction, the cluster autoscaler would evict a client that is in use.
       labels:
         app.kubernetes.io/component: client
         app.kubernetes.io/name: consul

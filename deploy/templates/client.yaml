@@ -22,7 +22,7 @@ spec:
         "kubectl.kubernetes.io/default-container" "consul"
         "cluster-autoscaler.kubernetes.io/enable-ds-eviction" "false"
       }}
-      # Without enable-ds-eviction, the cluster autoscaler would evict a client before its applications.
+      # Without enable-ds-eviction, the cluster autoscaler would evict a client that is in use.
       {{- include "convene.podMetadata" (dict "context" . "component" "client" "annotations" $annotations) | nindent 6 }}
     spec:
       # A client needs up to 4 s to leave the cluster.

@@ -337,8 +337,8 @@ fn wait_for_data(facts: &StartFacts<'_>) -> Decision {
     }
 }
 
-/// Waits for an unreadable marker, unless it is certain that no cluster exists. That takes longer
-/// than a server with data waits.
+/// Waits for an unreadable marker, unless it is certain that no cluster exists. A server with data
+/// never bootstraps here, because its wait times out before [`MARKER_TIMEOUT_IF_ALL_EMPTY`].
 fn with_unreadable_marker(facts: &StartFacts<'_>, reason: &str) -> Decision {
     if are_all_servers_empty(facts) {
         let bootstrap_expect = if must_defer_to_first_pod(facts) {

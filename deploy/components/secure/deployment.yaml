@@ -74,7 +74,7 @@ spec:
           terminationMessagePolicy: FallbackToLogsOnError
           # The Pod becomes Ready once all tokens exist in Consul.
           startupProbe: {exec: {command: [cat, /tmp/complete]}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 1800}
-          # Admission policies require these two. The file stays, so they pass during an outage of Consul.
+          # Some admission policies require both probes. They also pass while Consul is down.
           readinessProbe: {exec: {command: [cat, /tmp/complete]}, periodSeconds: 30, timeoutSeconds: 10}
           livenessProbe: {exec: {command: [cat, /tmp/complete]}, periodSeconds: 30, timeoutSeconds: 10}
           volumeMounts:

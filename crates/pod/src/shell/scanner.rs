@@ -26,7 +26,7 @@ pub struct Scanner<'a> {
     rest: &'a str,
     /// The number of enclosing substitutions.
     depth: usize,
-    /// Whether this is the `word` of a `"${NAME:-word}"`, in which an apostrophe is no quote.
+    /// Whether this is the `word` of a `"${NAME:-word}"`, in which an apostrophe is literal.
     is_quoted_default: bool,
     is_unterminated: bool,
     commands: Vec<Command>,
@@ -267,7 +267,7 @@ impl<'a> Scanner<'a> {
     }
 }
 
-/// Whether the text after a `${` goes on like `NAME:-word` or `NAME+word`. In a pattern, as in
+/// Whether the text after a `${` has the form `NAME:-word` or `NAME+word`. In a pattern, as in
 /// `NAME#'*'`, an apostrophe is always a quote.
 fn has_default(expansion: &str) -> bool {
     expansion

@@ -45,7 +45,7 @@ pub struct AdvertisedAddress {
     /// The Service's address at the last read, if it differed from `current`.
     new: Option<IpAddr>,
     /// Active while consecutive reads have the same result.
-    same_new_address: Streak,
+    same_result: Streak,
 }
 
 impl AdvertisedAddress {
@@ -55,7 +55,7 @@ impl AdvertisedAddress {
 
     /// The Service's new address, once two consecutive reads have agreed on it.
     pub fn confirmed_change(&self) -> Option<IpAddr> {
-        if !self.same_new_address.is_active() {
+        if !self.same_result.is_active() {
             return None;
         }
         self.new
@@ -67,7 +67,7 @@ impl AdvertisedAddress {
     }
 
     pub(super) fn record_new(&mut self, now: Duration, new: Option<IpAddr>) {
-        self.same_new_address.observe(now, new == self.new);
+        self.same_result.observe(now, new == self.new);
         self.new = new;
     }
 }
