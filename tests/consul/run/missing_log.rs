@@ -1,6 +1,6 @@
 //! Tests real servers whose Raft log was deleted, but which still have their snapshots.
 
-use super::pods::node_id;
+use super::pods::{node_id, rules};
 use std::fs;
 use std::path::Path;
 use support::backup::Backup;
@@ -154,7 +154,14 @@ impl Outage {
         for server in &self.servers {
             server.until_key("newest");
         }
-        assert_eq!(self.servers.each_ref().map(node_id), ids);
+        // One vote elects the forced server. The third server may then find a leader before it has
+        // voted, and joins under a new ID.
+        let has_joined = |server| rules(server).last().unwrap() == "Join";
+        assert!(self.servers.iter().filter(|it| has_joined(it)).count() <= 1);
+        assert_eq!(node_id(newest), ids[2]);
+        for (server, id) in self.servers.iter().zip(ids) {
+            assert_eq!(node_id(server) != id, has_joined(server), "{}", server.name);
+        }
         let archives = self.servers.each_ref().map(|it| it.count("DataArchived"));
         assert_eq!(archives, [1, 1, 0]);
     }

@@ -130,7 +130,7 @@ fn raft_peers(server: &LocalServer) -> Vec<Value> {
 }
 
 /// Returns the start rule that a server logged for each of its starts.
-fn rules(server: &LocalServer) -> Vec<Value> {
+pub(super) fn rules(server: &LocalServer) -> Vec<Value> {
     let rules = server.log().into_iter().map(|line| line["rule"].clone());
     rules.filter(|rule| !rule.is_null()).collect()
 }
