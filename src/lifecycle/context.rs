@@ -28,7 +28,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::{OnceCell, watch};
 use tokio::time::timeout;
-use tracing::info;
+use tracing::{info, warn};
 
 /// How long the test of the bootstrap token may delay a shutdown if the agent hangs.
 const TOKEN_TEST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -183,10 +183,22 @@ impl<Volume: ?Sized> Context<Volume> {
         }
     }
 
+    /// Ignores a value that no HTTP header can carry. Consul would never get to reject it, so it
+    /// would never be reloaded.
     async fn read_bootstrap_token(&self) -> Option<credentials::Secret> {
         let name = self.config.bootstrap_token_secret_name()?;
         let secret = self.kube.get::<Secret>(&name).await.ok()??;
         let token = String::from_utf8(secret.data?.remove("token")?.0).ok()?;
+        if token.trim().contains(char::is_control) {
+            if self.may_log() {
+                warn!(
+                    reason = %Reason::TokenMissing,
+                    "ignoring the Secret {name}: its key `token` must hold only the token's \
+                     SecretID, but has several lines or control characters"
+                );
+            }
+            return None;
+        }
         (!token.trim().is_empty()).then_some(credentials::Secret(token))
     }
 

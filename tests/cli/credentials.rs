@@ -17,6 +17,8 @@ const SECRET: &str = "secrets/consul-bootstrap-acl-token";
 /// The tokens `old` and `new` in Base64.
 const OLD: &str = "b2xk";
 const NEW: &str = "bmV3";
+/// The lines `id` and `new` in Base64.
+const TWO_LINES: &str = "aWQKbmV3";
 
 /// A single server of HashiCorp's chart, with mocks of the agent's API and the Kubernetes API.
 struct Setup {
@@ -133,10 +135,11 @@ fn bootstrap_token_is_kept_while_it_is_valid() {
 
 #[test]
 fn bootstrap_token_is_kept_if_the_secret_yields_no_other() {
-    let changes: [fn(&Kubernetes); 3] = [
+    let changes: [fn(&Kubernetes); 4] = [
         |api| api.fail("GET", "secrets", 500),
         |api| api.delete(SECRET),
         |api| api.apply(SECRET, json!({"data": {"token": ""}})),
+        |api| api.apply(SECRET, json!({"data": {"token": TWO_LINES}})),
     ];
     for change in changes {
         let mut setup = Setup::new();
@@ -145,6 +148,19 @@ fn bootstrap_token_is_kept_if_the_secret_yields_no_other() {
         *setup.valid_token.lock().unwrap() = "new";
         assert_eq!(setup.stop(), "old");
     }
+}
+
+#[test]
+fn corrected_secret_is_used_after_a_value_that_cannot_be_a_token() {
+    let mut setup = Setup::new();
+    setup
+        .kubernetes
+        .apply(SECRET, json!({"data": {"token": TWO_LINES}}));
+    setup.server.run(&SINGLE_SERVER, &setup.command());
+    until_up(&setup.server);
+    setup.server.until_logged("TokenMissing");
+    setup.rotate_token();
+    assert_eq!(setup.stop(), "new");
 }
 
 #[test]
