@@ -148,3 +148,20 @@ tests:
           - {labels: '{namespace="expires"}', value: 1}
           - {labels: '{namespace="expired"}', value: 1}
           - {labels: '{namespace="not-renewed"}', value: 1}
+  - interval: 1m
+    input_series:
+      # The issuer got a new key, which has signed one server's certificate.
+      - {series: 'convene_certificate_untrusted{namespace="new-key", pod="0"}', values: 0x2 1x7}
+      - {series: 'convene_certificate_untrusted{namespace="new-key", pod="1"}', values: 0x10}
+      # A rotation that adds the new CA first, or servers whose roots are unknown.
+      - {series: 'convene_certificate_untrusted{namespace="well", pod="0"}', values: 0x10}
+      # The kubelet updates the certificate shortly before the CA file.
+      - {series: 'convene_certificate_untrusted{namespace="updating", pod="0"}', values: 0x8 1 1}
+    alert_rule_test:
+      - alertname: ConsulCAExpires
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {namespace: new-key, severity: warning}
+            exp_annotations:
+              summary: The CA of Consul in new-key did not issue a server's certificate.
+              runbook: docs/monitoring.md#consulcaexpires

@@ -76,8 +76,11 @@ fn ca_metrics_follow_the_issuer_of_the_current_certificate() {
     sh("new='openssl req -x509 -newkey ed25519 -nodes'
         for days in 7 900; do
           $new -subj /CN=ca-$days -days $days -keyout $days.key -out $days.pem
-          $new -subj /CN=consul -CA $days.pem -CAkey $days.key -keyout key.pem -out from-$days.pem
+          $new -subj /CN=consul -CA $days.pem -CAkey $days.key -keyout key.pem \
+            -addext basicConstraints=CA:FALSE -out from-$days.pem
         done
+        $new -subj /CN=ca-900 -keyout other.key -out other-key.pem
+        openssl req -x509 -subj /CN=ca-900 -key 900.key -out same-key.pem
         cat 7.pem 900.pem >ca.pem")
     .unwrap();
     let [ca, cert, key] = ["ca.pem", "own.pem", "key.pem"].map(|name| files.path().join(name));
@@ -105,6 +108,21 @@ fn ca_metrics_follow_the_issuer_of_the_current_certificate() {
     for script in ["cp 7.pem ca.pem", "rm ca.pem"] {
         sh(script).unwrap();
         assert_eq!(metric("convene_ca_"), None, "{script}");
+    }
+    for (script, is_untrusted) in [
+        ("cp 900.pem ca.pem", 0),
+        ("cp same-key.pem ca.pem", 0),
+        ("cp other-key.pem ca.pem", 1),
+        ("cp 7.pem ca.pem", 1),
+        // A rotation has both CAs in the file.
+        ("cat other-key.pem 900.pem >ca.pem", 0),
+        // The roots are unknown.
+        (": >ca.pem", 0),
+        ("rm ca.pem", 0),
+    ] {
+        sh(script).unwrap();
+        let value = metric("convene_certificate_untrusted");
+        assert_eq!(value, Some(is_untrusted), "{script}");
     }
 }
 

@@ -7,7 +7,7 @@
 
 mod tls;
 
-pub use tls::diagnose_certificate;
+pub use tls::{diagnose_certificate, is_certificate_untrusted};
 
 use crate::credentials::certificates::{CertificateCache, Certificates};
 use crate::credentials::{Secret, Tls, load_token};

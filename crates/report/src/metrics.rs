@@ -31,6 +31,8 @@ pub struct Metrics {
     pub disk_wait: Gauge,
     /// How long the server's Raft log has been stalled behind the leader's, in seconds.
     pub log_stalled: Gauge,
+    /// 1 if the server's RPC certificate is known not to lead to its CA file.
+    pub certificate_untrusted: Gauge,
     volume_free: Gauge,
     volume_size: Gauge,
     ca: Mutex<Option<CaMetrics>>,
@@ -121,6 +123,12 @@ impl Metrics {
         registry.register("volume_free_bytes", help, self.volume_free.clone());
         let help = "The size of a server's volume, or 0 if it is unknown";
         registry.register("volume_size_bytes", help, self.volume_size.clone());
+        let help = "1 if the server's RPC certificate is known not to lead to its CA file";
+        registry.register(
+            "certificate_untrusted",
+            help,
+            self.certificate_untrusted.clone(),
+        );
         if let Some(ca) = *self.ca.lock().unwrap_or_else(PoisonError::into_inner) {
             let help = "When the CA that issued the server's RPC certificate expires, as a Unix \
                         time. Absent if that is unknown";

@@ -82,13 +82,14 @@ spec:
             runbook: docs/monitoring.md#consulcertificateexpires
         - alert: ConsulCAExpires
           # A short-lived CA counts only in the last quarter of its lifetime. cert-manager renews
-          # when a third is left.
+          # when a third is left. A certificate that does not lead to the CA file has no CA metrics.
           expr: |
             min by (namespace) (convene_ca_expiry_timestamp_seconds
             < time() + clamp_max(convene_ca_lifetime_seconds / 4, 90 * 86400))
+            or max by (namespace) (min_over_time(convene_certificate_untrusted[5m]) == 1)
           labels: {severity: warning}
           annotations:
-            summary: The CA of Consul in {{ $labels.namespace }} is valid only until {{ $value | humanizeTimestamp }}.
+            summary: The CA of Consul in {{ $labels.namespace }} {{ if eq $value 1.0 }}did not issue a server's certificate{{ else }}is valid only until {{ $value | humanizeTimestamp }}{{ end }}.
             runbook: docs/monitoring.md#consulcaexpires
         - alert: ConsulBackupOverdue
           # These metrics come from kube-state-metrics. The second one is missing until a backup succeeds.

@@ -11,6 +11,8 @@ use super::http::serve;
 use crate::lifecycle::executor::restart_on_panic;
 use crate::lifecycle::monitor::disk_status::disk_status;
 use crate::lifecycle::monitor::queries::{AgentObserver, Probe};
+use convene_consul::credentials::Tls;
+use convene_consul::rpc::is_certificate_untrusted;
 use convene_pod::values::ProbePort;
 use convene_report::metrics::{CaMetrics, METRICS, METRICS_CONTENT_TYPE as METRICS_TYPE};
 use convene_report::{Failure, Reason};
@@ -82,7 +84,7 @@ async fn respond(probes: Probes, path: String) -> http::Result<Response<String>>
         "live" => (TEXT, probes.evaluate(Probe::Live).await),
         "joined" => (TEXT, probes.evaluate(Probe::Joined).await),
         "metrics" => {
-            METRICS.set_ca(ca_metrics(&observer));
+            update_tls_metrics(&observer);
             let state = observer.state();
             METRICS
                 .disk_wait
@@ -127,15 +129,17 @@ async fn respond(probes: Probes, path: String) -> http::Result<Response<String>>
 }
 
 /// Reads a server's TLS files for each scrape, so that the metrics follow a rotation.
-fn ca_metrics(observer: &AgentObserver) -> Option<CaMetrics> {
-    if !observer.config.is_server() {
-        return None;
-    }
-    let ca = observer.consul.rpc_tls.as_ref()?.read_ca_validity()?;
-    Some(CaMetrics {
+fn update_tls_metrics(observer: &AgentObserver) {
+    let consul = &observer.consul;
+    let tls = consul.rpc_tls.as_ref();
+    let tls = tls.filter(|_| observer.config.is_server());
+    METRICS.set_ca(tls.and_then(Tls::read_ca_validity).map(|ca| CaMetrics {
         expiry_unix_seconds: ca.expiry.as_second(),
         lifetime_seconds: ca.lifetime.as_secs(),
-    })
+    }));
+    let is_untrusted =
+        tls.is_some_and(|tls| is_certificate_untrusted(tls, &consul.rpc_server_name));
+    METRICS.certificate_untrusted.set(is_untrusted.into());
 }
 
 fn response(

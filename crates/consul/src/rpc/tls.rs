@@ -129,6 +129,35 @@ pub fn diagnose_certificate(tls: &Tls, server_name: &str) -> Option<Failure> {
     Some(Failure::new(Reason::CertificateUnusable, message))
 }
 
+/// Whether a server's own certificate is known not to lead to its CA file, as after its issuer got
+/// a new key. False if a file is unreadable, if no CA is configured, or if the certificate has any
+/// other fault.
+pub fn is_certificate_untrusted(tls: &Tls, server_name: &str) -> bool {
+    let Ok(Certificates {
+        ca_bundle,
+        identity: Some(identity),
+    }) = Certificates::read(tls)
+    else {
+        return false;
+    };
+    let (Ok(verifier), Ok(chain), Ok(name)) = (
+        PeerVerifier::new(tls, &ca_bundle),
+        parse_certificates(&identity),
+        ServerName::try_from(server_name),
+    ) else {
+        return false;
+    };
+    let Some((leaf, intermediates)) = chain.split_first() else {
+        return false;
+    };
+    matches!(
+        verifier.verify_server_cert(leaf, intermediates, &name, &[], UnixTime::now()),
+        Err(rustls::Error::InvalidCertificate(
+            CertificateError::UnknownIssuer | CertificateError::BadSignature
+        ))
+    )
+}
+
 fn verify_own_certificate(
     tls: &Tls,
     ca_bundle: &[u8],
