@@ -47,6 +47,7 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
         .collect();
     let mut discovery = Search::new(&context).discover(&own_addresses).await;
     let mut problems = Vec::from_iter(init_mismatch(&agent));
+    let mut denied = Vec::new();
     // Diagnose the agent only if discovery used the sources that the agent itself uses. They come
     // from the state file, unless `--discover` overrides them.
     if let Some(state) = agent.state.filter(|state| state.discovery.is_some())
@@ -54,6 +55,13 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
         && args.discovery.sources().is_empty()
     {
         problems.extend(diagnose_agent(&context, &discovery, &state).await);
+        // Three more requests to an unavailable API would only wait for their timeout.
+        let is_api_available = problems
+            .iter()
+            .all(|problem| problem.reason != Reason::KubernetesUnavailable);
+        if config.is_server() && is_api_available {
+            denied = wiring::denied_reads(&context).await;
+        }
     }
     peers::merge_by_pod(&context, &mut discovery).await;
     let hints = peers::hints(&discovery, config);
@@ -80,6 +88,7 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
                 "failures": discovery.failures,
                 "hints": hints,
                 "problems": problems,
+                "denied": denied,
             });
             print_line!("{report:#}");
         }

@@ -187,6 +187,33 @@ pub async fn role_incomplete(context: &DisklessContext) -> Option<Failure> {
     Some(Failure::new(Reason::RoleIncomplete, message))
 }
 
+/// Returns which of its Pod, its cluster marker and its restart lock this server may not read, each
+/// as `RESOURCE/NAME`. That is normal without a Role, and only `doctor` can see whether one exists.
+pub async fn denied_reads(context: &DisklessContext) -> Vec<String> {
+    let Ok((kube, name)) = context.kube_and_stateful_set_name() else {
+        return Vec::new();
+    };
+    let (pod, marker, lock) = (
+        context.config.pod_name(),
+        marker_name(name),
+        lock_name(name),
+    );
+    let results = tokio::join!(
+        kube.get::<Pod>(pod),
+        kube.get::<ConfigMap>(&marker),
+        kube.get::<Lease>(&lock),
+    );
+    [
+        (results.0.err(), format!("pods/{pod}")),
+        (results.1.err(), format!("configmaps/{marker}")),
+        (results.2.err(), format!("leases/{lock}")),
+    ]
+    .into_iter()
+    .filter(|(error, _)| error.as_ref().is_some_and(Error::is_forbidden))
+    .map(|(_, object)| object)
+    .collect()
+}
+
 /// Reports a join address whose port is one of Consul's other ports instead of the gossip port.
 fn wrong_gossip_port(config: &Config, discovery: &Discovery) -> Option<Failure> {
     // Check only on Kubernetes. Elsewhere, agents may share a host, so any port can be a peer's

@@ -64,13 +64,17 @@ fn probe_warnings(server: &LocalServer) -> Vec<String> {
         .collect()
 }
 
-/// Returns the reasons that `convene discover` reports to `convene doctor`.
-fn discovered_problems(server: &LocalServer) -> Vec<String> {
+fn discover(server: &LocalServer) -> Value {
     let output = server
         .convene(["discover", "-o", "json"])
         .bounded_output()
         .unwrap();
-    let output: Value = serde_json::from_slice(&output.stdout).unwrap();
+    serde_json::from_slice(&output.stdout).unwrap()
+}
+
+/// Returns the reasons that `convene discover` reports to `convene doctor`.
+fn discovered_problems(server: &LocalServer) -> Vec<String> {
+    let output = discover(server);
     let problems = output["problems"].as_array().unwrap();
     problems.iter().map(reason).collect()
 }
@@ -309,6 +313,30 @@ fn only_a_partial_role_without_the_stateful_set_is_reported() {
                 "{forbidden:?}"
             );
         }
+    }
+}
+
+#[test]
+fn discover_lists_denied_reads_outside_its_problems() {
+    let [pod, lock] = ["pods/consul-server-0", "leases/consul-server-restart"];
+    for (resources, status, denied) in [
+        (&[][..], 403, &[][..]),
+        (&["leases"], 403, &[lock]),
+        (&["leases"], 500, &[]),
+        (&[""], 403, &[pod, MARKER, lock]),
+    ] {
+        let (kubernetes, mut server) = single_server();
+        let mut command = agent(&server);
+        assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
+        let data = server.data.display();
+        command.push(format!("-config-file={data}/convene/agent.json"));
+        start_leaderless_agent(&mut server, &command);
+        for resource in resources {
+            kubernetes.fail("GET", resource, status);
+        }
+        let report = discover(&server);
+        assert_eq!(report["denied"], json!(denied), "{resources:?} {status}");
+        assert_eq!(report["problems"], json!([]), "{resources:?} {status}");
     }
 }
 

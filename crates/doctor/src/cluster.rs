@@ -22,7 +22,7 @@ pub use crate::agent::data_counts::DataCounts;
 pub use crate::agent::settings::{KeyId, Settings};
 pub use crate::agent::{AgentState, CatalogNode};
 pub use convene_consul::{Member, RaftServer};
-pub use diagnosis::Diagnosis;
+pub use diagnosis::{Diagnosis, DiscoverReport};
 pub use known::Known;
 pub use raft::{RaftRole, Voter, WriteAvailability};
 pub use server::{Claim, DiskState, InitContainer, PodState, Server, Storage, names};

@@ -201,8 +201,11 @@ impl Collector {
                 pod: &server.name,
                 container: &objects.container.name,
             };
-            match shell.diagnoses(&server.settings, &convene).await {
-                Ok(diagnoses) => server.diagnoses = Some(diagnoses),
+            match shell.discover(&server.settings, &convene).await {
+                Ok(report) => {
+                    server.diagnoses = Some(report.problems);
+                    server.denied_reads = report.denied;
+                }
                 Err(error) => server.diagnosis_error = Some(error.to_string()),
             }
         }))

@@ -140,8 +140,8 @@ reasons! {
     /// `deploy/server/access.yaml`, or `deploy/sync/access/access.yaml` for `convene sync`: see
     /// [permissions](permissions.md).
     KubernetesForbidden => Success,
-    /// The server has part of its Role, but may not read its StatefulSet, so it cannot detect a
-    /// scale-down. To do: Correct the Role's [rule for `statefulsets`](permissions.md).
+    /// The server has a Role, but may not read its StatefulSet, Pod, cluster marker or restart
+    /// lock. To do: Restore the Role's [rules](permissions.md) and its RoleBinding.
     RoleIncomplete => Success,
     /// Your ConfigMap `STATEFULSET-cluster` or Lease `STATEFULSET-restart` has the name of the
     /// cluster marker or the restart lock. convene leaves it unchanged and runs without that

@@ -1,22 +1,17 @@
-//! Checks that convene's Role covers every server. The Role names each Pod, so it does not grow
-//! when the StatefulSet is scaled up. Missing per-Pod Services are reported by `services.rs`.
+//! Checks that convene's Role is in effect for every server. The Role names each Pod, so it does
+//! not grow when the StatefulSet is scaled up. `services.rs` reports missing per-Pod Services.
 
 use super::check::Finding;
 use super::commands;
-use crate::cluster::View;
+use crate::cluster::{Server, View};
 use convene_kubernetes::stateful_set::marker_name;
 use k8s_openapi::api::rbac::v1::Role;
 use kube::ResourceExt;
 
 pub fn server_not_in_role(view: &View) -> Option<Finding> {
     let roles = view.objects.roles.items_or_empty();
-    let (marker, first_server) = (marker_name(&view.name), view.servers.first()?);
-    // convene's Role is the one that names both the cluster marker and the first Pod. A Role that
-    // names no Pod covers all Pods, so there is nothing to report for it.
-    let role = roles.iter().find(|role| {
-        lists_resource(role, "configmaps", &marker)
-            && lists_resource(role, "pods", &first_server.name)
-    })?;
+    // A Role that names no Pod covers all Pods, so there is nothing to report for it.
+    let role = role_of(view, view.servers.first()?)?;
     // The user may have covered the remaining servers with a second Role.
     let uncovered = view.server_names_where(|server| {
         !roles
@@ -44,6 +39,37 @@ pub fn server_not_in_role(view: &View) -> Option<Finding> {
         format!("not covered: {}", uncovered.join(", ")),
         fix,
     ))
+}
+
+/// Reports a server that is denied what its Role is meant to grant, because a rule or the
+/// RoleBinding is missing. Running without a Role, or with one only for Pods, is supported.
+pub fn role_without_effect(view: &View) -> Option<Finding> {
+    let (server, role) = view
+        .servers
+        .iter()
+        .filter(|server| !server.denied_reads.is_empty())
+        .find_map(|server| Some((server, role_of(view, server)?)))?;
+    Some(Finding::new(
+        format!("role/{}", role.name_any()),
+        format!(
+            "{} may not read {}",
+            server.name,
+            server.denied_reads.join(", ")
+        ),
+        format!(
+            "# restore the rules of this Role, and its RoleBinding to the ServiceAccount of the \
+             servers: docs/reference/permissions.md\n{}",
+            commands::describe(view, "role,rolebinding")
+        ),
+    ))
+}
+
+/// Returns convene's Role for a server, which names both the cluster marker and the server's Pod.
+fn role_of<'a>(view: &'a View, server: &Server) -> Option<&'a Role> {
+    view.objects.roles.items_or_empty().iter().find(|role| {
+        lists_resource(role, "configmaps", &marker_name(&view.name))
+            && lists_resource(role, "pods", &server.name)
+    })
 }
 
 /// Whether the servers may have convene's Role: they have created a cluster marker, or a Role names
@@ -80,6 +106,26 @@ pub(super) mod tests {
             |view| set_diagnosis(view, "RoleIncomplete"),
             // Running without any Role is supported.
             |view| set_roles(view, []),
+        ),
+        (
+            "RoleIncomplete",
+            |view| deny_lock(view, [role("consul-server", 0..3)]),
+            |view| deny_lock(view, []),
+        ),
+        (
+            "RoleIncomplete",
+            |view| deny_lock(view, [role("other", 0..3), role("consul-server", 0..3)]),
+            // This Role is only for Pods.
+            |view| {
+                let mut role = role("consul-server", 0..3);
+                role["rules"].as_array_mut().unwrap().pop();
+                deny_lock(view, [role]);
+            },
+        ),
+        (
+            "ServerNotInRole",
+            |view| deny_lock(view, [role("consul-server", 0..2)]),
+            |view| deny_lock(view, [role("other", 0..3)]),
         ),
         (
             "ServerNotInRole",
@@ -121,6 +167,12 @@ pub(super) mod tests {
 
     fn set_roles(view: &mut View, roles: impl IntoIterator<Item = Value>) {
         view.objects.roles = Known::Is(roles.into_iter().map(typed).collect());
+    }
+
+    /// Sets the Roles, and denies server 2 the restart lock.
+    fn deny_lock(view: &mut View, roles: impl IntoIterator<Item = Value>) {
+        set_roles(view, roles);
+        view.servers[2].denied_reads = vec!["leases/consul-server-restart".to_owned()];
     }
 
     #[test]

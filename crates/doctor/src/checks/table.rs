@@ -276,6 +276,9 @@ checks! {
     RoleIncomplete Warning NotUrgent [ContainerFiles] wiring::role_incomplete,
         "The servers have a Role, but cannot read their StatefulSet. They do not leave the cluster \
          in a scale-down, which can cost the quorum.";
+    RoleIncomplete Warning NotUrgent [ContainerFiles, Roles] role_coverage::role_without_effect,
+        "A Role names the servers, but they are denied their Pod, the cluster marker or the \
+         restart lock, so they run without the protections that need it.";
     ServerNotInRole Warning NotUrgent [Roles] role_coverage::server_not_in_role,
         "The StatefulSet has more replicas than convene's Role covers. The additional servers \
          cannot read their own Pods, so they cannot tell a restart from a scale-down.";

@@ -2,6 +2,15 @@
 
 use serde::Deserialize;
 
+/// The parts of the output of `convene discover` that `doctor` uses.
+#[derive(Debug, Deserialize)]
+pub struct DiscoverReport {
+    pub problems: Vec<Diagnosis>,
+    /// Earlier versions of convene lack this field.
+    #[serde(default)]
+    pub denied: Vec<String>,
+}
+
 /// A problem from convene's log, or from the output of `convene discover`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct Diagnosis {

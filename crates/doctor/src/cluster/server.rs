@@ -67,6 +67,8 @@ pub struct Server {
     pub probe_failure: Option<String>,
     /// The problems that `convene discover` reports in the Pod. `None` if it could not be run.
     pub diagnoses: Option<Vec<Diagnosis>>,
+    /// The objects that the server is known to be denied, each as `RESOURCE/NAME`.
+    pub denied_reads: Vec<String>,
     /// Why `convene discover` failed in a Pod that should be able to run it.
     pub diagnosis_error: Option<String>,
     /// Whether convene could not read the agent's configuration, and therefore started its command

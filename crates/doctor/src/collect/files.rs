@@ -1,7 +1,7 @@
 //! Reads files in a server's container by running short shell commands through `kubectl exec`.
 
 use super::AGENT_PIDS;
-use crate::cluster::{Diagnosis, DiskState, KeyId, Settings};
+use crate::cluster::{DiscoverReport, DiskState, KeyId, Settings};
 use crate::kubectl::{self, Kubectl, quoted};
 use convene_consul::credentials::{Secret, Tls};
 use convene_consul::recovery::memory::{CGROUP, ContainerMemory, MEMORY_FILES};
@@ -9,7 +9,6 @@ use convene_consul::serf_snapshot::{SERF_SNAPSHOT_FILE, parse_serf_snapshot};
 use convene_network::certificate;
 use convene_pod::Convene;
 use k8s_openapi::jiff::Timestamp;
-use serde::Deserialize;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -85,16 +84,12 @@ impl Shell<'_> {
         Some(Secret(format!("{}\n{}\n", certificate?, key?)))
     }
 
-    /// Runs `convene discover`, which changes nothing, and returns the problems that it reports.
-    pub async fn diagnoses(
+    /// Runs `convene discover`, which changes nothing, and returns its report.
+    pub async fn discover(
         &self,
         settings: &Settings,
         convene: &Convene,
-    ) -> io::Result<Vec<Diagnosis>> {
-        #[derive(Deserialize)]
-        struct Report {
-            problems: Vec<Diagnosis>,
-        }
+    ) -> io::Result<DiscoverReport> {
         let mut command = format!("{} discover --output=json", quoted(convene.program()));
         if let Some(flag) = settings.data_dir_flag() {
             command = format!("{command} {}", quoted(&flag));
@@ -105,12 +100,11 @@ impl Shell<'_> {
         let [output] = self
             .run([&format!("CONVENE_DISCOVER= {command}; true")])
             .await?;
-        let report: Report = serde_json::from_str(&output.unwrap_or_default()).map_err(|_| {
+        serde_json::from_str(&output.unwrap_or_default()).map_err(|_| {
             io::Error::other(format!(
                 "`{command}` failed, or is too old to report problems"
             ))
-        })?;
-        Ok(report.problems)
+        })
     }
 
     /// Inspects the data directory, the certificates and the container's memory.
