@@ -8,17 +8,21 @@ use super::commands::{self, commented_out};
 use super::pods::why_not_running;
 use crate::cluster::slow::SETTLE_TIME;
 use crate::cluster::{InitContainer, PodState, Server, View};
+use convene_kubernetes::pod::is_terminating;
 use k8s_openapi::jiff::SignedDuration;
+use kube::ResourceExt;
+use serde_json::json;
 
 pub fn not_deleted(view: &View) -> Option<Finding> {
     Finding::per_server(view, "pod", |server| {
         let overdue = past_grace_period(view, server).filter(|it| *it > SETTLE_TIME)?;
         let node = server.node.as_deref()?;
-        let details = format!(
-            "stuck for {} min, because its node {node} is unreachable",
-            overdue.as_mins()
-        );
-        Some((details, unreachable_node_fix(view, node)))
+        let (why, fix) = stuck_on_ready_node(view, server).unwrap_or_else(|| {
+            let why = format!("its node {node} is unreachable");
+            (why, unreachable_node_fix(view, node))
+        });
+        let details = format!("stuck for {} min, because {why}", overdue.as_mins());
+        Some((details, fix))
     })
 }
 
@@ -56,7 +60,35 @@ fn past_grace_period(view: &View, server: &Server) -> Option<SignedDuration> {
 
 fn unreachable_node(server: &Server) -> Option<&str> {
     let node = server.node.as_deref()?;
-    (server.state == PodState::NodeUnreachable).then_some(node)
+    (server.state == PodState::NodeUnreachable && !is_terminating_on_ready_node(server))
+        .then_some(node)
+}
+
+fn is_terminating_on_ready_node(server: &Server) -> bool {
+    server.is_node_ready && server.pod.as_ref().is_some_and(is_terminating)
+}
+
+/// Returns why a terminating Pod on a Ready node still exists, and the fix.
+fn stuck_on_ready_node(view: &View, server: &Server) -> Option<(String, String)> {
+    if !is_terminating_on_ready_node(server) {
+        return None;
+    }
+    let (pod, object) = (server.pod.as_ref()?, format!("pod {}", server.name));
+    if pod.finalizers().is_empty() {
+        let fix = format!(
+            "# a hung disk can cause this: docs/runbook.md#a-disk-hangs\n{}",
+            commands::describe(view, &object)
+        );
+        return Some(("the kubelet has not stopped it".to_owned(), fix));
+    }
+    let remove = json!({"metadata": {"finalizers": null}});
+    let fix = commented_out(&format!(
+        "# repair the controller that owns the finalizer. Only if it is gone, remove the \
+         finalizer\n{}",
+        commands::patch_live(view, &object, &remove)
+    ));
+    let why = format!("it has the finalizer {}", pod.finalizers().join(", "));
+    Some((why, fix))
 }
 
 fn unreachable_node_fix(view: &View, node: &str) -> String {
@@ -73,6 +105,9 @@ fn unreachable_node_fix(view: &View, node: &str) -> String {
 
 /// Returns why a Pod on a reachable node is not Ready, and the fix.
 fn explain(view: &View, server: &Server) -> (String, String) {
+    if let Some((why, fix)) = stuck_on_ready_node(view, server) {
+        return (format!("It is still terminating, because {why}"), fix);
+    }
     let event = server.warning_events.items_or_empty().last();
     let event = event.and_then(|event| {
         Some(format!(

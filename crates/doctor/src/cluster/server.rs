@@ -35,6 +35,8 @@ pub struct Server {
     pub is_ready: bool,
     /// The Kubernetes node that the Pod is scheduled on.
     pub node: Option<String>,
+    /// Whether that node is known to be Ready.
+    pub is_node_ready: bool,
     pub zone: Option<String>,
     /// The StatefulSet revision that the Pod was created from.
     pub revision: Option<String>,
@@ -101,7 +103,8 @@ pub enum PodState {
     Running,
     /// The container is crashing or cannot be created.
     Down(String),
-    /// The Pod's node is unreachable. The container may still be running.
+    /// The Pod's node is unreachable, or the Pod is stuck in Terminating. The container may still
+    /// be running.
     NodeUnreachable,
 }
 

@@ -45,7 +45,9 @@ pub fn read(server: &mut Server, container: &str, node: Option<&Node>, now: Time
         let has_started = status.container_id.is_some() || server.started.is_some();
         status.restart_count + i32::from(has_started)
     });
-    server.state = if node.is_some_and(|node| !is_reachable(node)) || is_kubelet_gone(pod, now) {
+    let node_status = node.and_then(ready_status);
+    server.is_node_ready = node_status == Some("True");
+    server.state = if node_status == Some("Unknown") || is_kubelet_gone(pod, now) {
         PodState::NodeUnreachable
     } else {
         pod_state(
@@ -121,11 +123,10 @@ pub fn is_out_of_memory(terminated: &ContainerStateTerminated) -> bool {
     terminated.reason.as_deref() == Some("OOMKilled")
 }
 
-fn is_reachable(node: &Node) -> bool {
-    let conditions = node.status.iter().flat_map(|status| &status.conditions);
-    !conditions
-        .flatten()
-        .any(|condition| condition.type_ == "Ready" && condition.status == "Unknown")
+/// Returns the status of a node's Ready condition, which is `Unknown` if the node is unreachable.
+fn ready_status(node: &Node) -> Option<&str> {
+    let mut conditions = node.status.as_ref()?.conditions.iter().flatten();
+    Some(&conditions.find(|it| it.type_ == "Ready")?.status)
 }
 
 /// Whether the Pod shows that its kubelet is gone: it still exists long after its deletion

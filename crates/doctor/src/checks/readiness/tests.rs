@@ -88,6 +88,7 @@ fn clusters_with_unready_server(since: &str) -> Vec<View> {
         ],
         &[
             |view| set_node_status(view, "Unknown"),
+            |view| set_node_status(view, "True"),
             |view| patch_pod(view, 1, json!({"spec": {"nodeName": null}})),
         ],
         &[
@@ -178,6 +179,31 @@ fn dead_node_has_one_finding_with_a_commented_taint() {
     }
 }
 
+#[test]
+fn ready_node_is_not_blamed_for_a_terminating_pod() {
+    for (deadline, reason) in [
+        ("2026-01-01T11:59:15Z", "PodNotReady"),
+        (TWO_MINUTES_AGO, "PodNotDeleted"),
+    ] {
+        for finalizer in [None, Some("example.com/hold")] {
+            let mut view = example_cluster(3);
+            let change = json!({
+                "metadata": {"deletionTimestamp": deadline, "finalizers": finalizer.as_slice()},
+                "status": {"conditions": [not_ready(LONG_AGO)]},
+            });
+            patch_pod(&mut view, 1, change);
+            set_node_status(&mut view, "True");
+            view.servers[1].agent = Known::default();
+            assert_eq!(reported_checks(&view), [reason], "{deadline}");
+            let report = show::report(&view, &examine(&view));
+            assert!(!report.contains("out-of-service"), "{report}");
+            assert!(finalizer.is_none_or(|it| report.contains(it)), "{report}");
+            // `rescue --lost` gets past the Pod only in this state.
+            assert_eq!(view.servers[1].state, PodState::NodeUnreachable);
+        }
+    }
+}
+
 /// Someone with only the `admin` role cannot read Nodes.
 #[test]
 fn mark_that_the_kubelet_does_not_revert_shows_a_dead_node() {
@@ -191,5 +217,9 @@ fn mark_that_the_kubelet_does_not_revert_shows_a_dead_node() {
         let conditions = json!([mark, {"type": "ContainersReady", "status": "True"}]);
         patch_pod(&mut view, 1, json!({"status": {"conditions": conditions}}));
         assert_eq!(view.servers[1].state, state);
+        // Kubernetes can take longer to notice the dead node.
+        set_node_status(&mut view, "True");
+        let is_dead = state == PodState::NodeUnreachable;
+        assert_eq!(advises(&view, "out-of-service"), is_dead);
     }
 }
