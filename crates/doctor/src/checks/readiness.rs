@@ -8,7 +8,6 @@ use super::commands::{self, commented_out};
 use super::pods::why_not_running;
 use crate::cluster::slow::SETTLE_TIME;
 use crate::cluster::{InitContainer, PodState, Server, View};
-use convene_kubernetes::pod::is_terminating;
 use k8s_openapi::jiff::SignedDuration;
 use kube::ResourceExt;
 use serde_json::json;
@@ -60,17 +59,13 @@ fn past_grace_period(view: &View, server: &Server) -> Option<SignedDuration> {
 
 fn unreachable_node(server: &Server) -> Option<&str> {
     let node = server.node.as_deref()?;
-    (server.state == PodState::NodeUnreachable && !is_terminating_on_ready_node(server))
+    (server.state == PodState::NodeUnreachable && !server.is_terminating_on_ready_node())
         .then_some(node)
-}
-
-fn is_terminating_on_ready_node(server: &Server) -> bool {
-    server.is_node_ready && server.pod.as_ref().is_some_and(is_terminating)
 }
 
 /// Returns why a terminating Pod on a Ready node still exists, and the fix.
 fn stuck_on_ready_node(view: &View, server: &Server) -> Option<(String, String)> {
-    if !is_terminating_on_ready_node(server) {
+    if !server.is_terminating_on_ready_node() {
         return None;
     }
     let (pod, object) = (server.pod.as_ref()?, format!("pod {}", server.name));

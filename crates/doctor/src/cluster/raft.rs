@@ -269,7 +269,7 @@ impl View {
             RaftRole::Voter => "votes",
             RaftRole::NonVoter => "does not vote",
             RaftRole::NoLeader => "reports no leader",
-            RaftRole::Down if server.state != PodState::Running => server.state.text(),
+            RaftRole::Down if server.state != PodState::Running => server.state_text(),
             _ if server.is_empty() => "has no data",
             RaftRole::Down => "is running, but its agent has not started",
             RaftRole::Empty | RaftRole::Unknown => {

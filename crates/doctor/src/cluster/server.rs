@@ -11,6 +11,7 @@ use convene_consul::recovery::WAL_SEGMENT_SIZE;
 use convene_consul::recovery::memory::ContainerMemory;
 use convene_consul::serf_snapshot::KnownMembers;
 use convene_kubernetes::LogLine;
+use convene_kubernetes::pod::is_terminating;
 use convene_network::certificate::Unsupported;
 use k8s_openapi::api::core::v1::{Event, Pod, Service};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -277,6 +278,18 @@ impl Server {
     /// Whether the agent encrypts its gossip. `None` if its files are unknown.
     pub fn has_gossip_key(&self) -> Option<bool> {
         Some(!self.disk.get()?.keyring.is_empty() || self.settings.gossip_key.is_some())
+    }
+
+    pub fn is_terminating_on_ready_node(&self) -> bool {
+        self.is_node_ready && self.pod.as_ref().is_some_and(is_terminating)
+    }
+
+    /// Describes the Pod's state, without blaming a node that is Ready.
+    pub fn state_text(&self) -> &str {
+        match self.state {
+            PodState::NodeUnreachable if self.is_terminating_on_ready_node() => "is terminating",
+            _ => self.state.text(),
+        }
     }
 
     /// Whether the data outlives the Pod.

@@ -117,7 +117,7 @@ impl Server {
 
     /// Describes the Pod's state, followed by its latest Event.
     pub fn progress_text(&self) -> String {
-        let state = self.state.text();
+        let state = self.state_text();
         let event = self.last_event();
         match event.and_then(|event| event.reason.as_ref().zip(event.message.as_ref())) {
             Some((reason, message)) => format!("{state} ({reason}: {})", message.trim()),

@@ -197,6 +197,10 @@ fn ready_node_is_not_blamed_for_a_terminating_pod() {
             assert_eq!(reported_checks(&view), [reason], "{deadline}");
             let report = show::report(&view, &examine(&view));
             assert!(!report.contains("out-of-service"), "{report}");
+            assert!(
+                !report.contains(PodState::NodeUnreachable.text()),
+                "{report}"
+            );
             assert!(finalizer.is_none_or(|it| report.contains(it)), "{report}");
             // `rescue --lost` gets past the Pod only in this state.
             assert_eq!(view.servers[1].state, PodState::NodeUnreachable);
