@@ -23,7 +23,7 @@ use crate::volume::RecoverySpace;
 use convene_consul::raft_files::DAMAGED_LOG_PROBLEM;
 use convene_report::{Failure, Reason};
 use convene_rules::cluster::marker::MarkerStatus;
-use convene_rules::recover::facts::RecoveryFacts;
+use convene_rules::recover::facts::{RecoveryFacts, ThisServer};
 use convene_rules::recover::{all_met, preconditions, print_preconditions};
 use facts::gather_facts;
 use log_snapshot::{LogSnapshot, ReplayProtection};
@@ -144,6 +144,19 @@ pub async fn recover(
         fencing::check(context).await?;
         read_marker(context).await
     };
+    become_only_voter(context, this_server, marker, snapshot, print).await?;
+    Ok(true)
+}
+
+/// Records the recovery in the cluster marker, writes `peers.json` and restarts a running agent.
+/// This is the point of no return: everything before it only checks, or takes snapshots.
+async fn become_only_voter(
+    context: &Context,
+    this_server: &ThisServer,
+    marker: MarkerStatus,
+    snapshot: LogSnapshot<'_>,
+    print: impl Fn(String),
+) -> Result<(), Failure> {
     let cluster_id = new_id();
     let record_recovery = record_from_marker(context, marker, |ledger| {
         ledger.recover(&cluster_id, &this_server.node_id, &this_server.raft_peers)
@@ -154,10 +167,10 @@ pub async fn recover(
          other servers then rejoin it"
             .to_owned(),
     );
-    if facts.this_server.is_running {
+    if this_server.is_running {
         print(restart_agent(&context.config));
     }
-    Ok(true)
+    Ok(())
 }
 
 /// Whether an earlier `convene recover` already prepared the recovery and the agent has exited. In
