@@ -5,8 +5,8 @@
 
 use crate::lifecycle::context::Context;
 use convene_consul::config::command::is_data_dir_in_use;
-use convene_pod::volumes::{claim_template_names, is_templated, mounts};
-use convene_pod::{agent_container, pvc_for_directory};
+use convene_pod::volumes::claim_template_names;
+use convene_pod::{Agent, DataVolumes, agent_container, pvc_for_directory};
 use convene_report::{Failure, Reason};
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
 
@@ -58,9 +58,9 @@ fn templated_mounts(spec: &StatefulSetSpec) -> Vec<String> {
     spec.template
         .spec
         .iter()
-        .filter_map(|pod| agent_container(pod, &claims))
-        .flat_map(mounts)
-        .filter(|mount| is_templated(spec, mount))
+        .filter_map(|pod| Some(Agent::read(pod, agent_container(pod, &claims)?, &[])))
+        .flat_map(|agent| DataVolumes::of(&agent, spec).claims)
+        .filter_map(|claim| claim.volume.is_none().then_some(claim.mount))
         .map(|mount| format!("the volume {} at {}", mount.name, mount.mount_path))
         .collect()
 }

@@ -1,6 +1,5 @@
 //! Accessors for Pod fields, and the labels and annotations that convene uses on Pods.
 
-use k8s_openapi::api::apps::v1::StatefulSetSpec;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition, PodSpec};
 use std::net::IpAddr;
 use std::time::SystemTime;
@@ -15,18 +14,6 @@ pub const POD_NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
 /// The annotation that overrides whether this Pod's server leaves the cluster on shutdown:
 /// `always`, `never` or `auto`.
 pub const LEAVE: &str = "convene.dev/leave";
-
-/// The volume types whose content is deleted with the Pod.
-pub const EPHEMERAL_VOLUME_TYPES: [&str; 8] = [
-    "configMap",
-    "csi",
-    "downwardAPI",
-    "emptyDir",
-    "ephemeral",
-    "image",
-    "projected",
-    "secret",
-];
 
 /// Returns the Pod's IP addresses. A Pod has them as soon as its init containers run, even if its
 /// phase is still `Pending`.
@@ -114,24 +101,4 @@ pub fn mounts_pvc(pod: &PodSpec, claim: &str) -> bool {
     let volumes = pod.volumes.iter().flatten();
     let mut sources = volumes.filter_map(|volume| volume.persistent_volume_claim.as_ref());
     sources.any(|source| source.claim_name == claim)
-}
-
-/// Returns the name and mount path of the first volume that comes from a `volumeClaimTemplate`.
-pub fn first_templated_volume(stateful_set: &StatefulSetSpec) -> Option<(&str, &str)> {
-    mounts(stateful_set).find(|(name, _)| has_claim_template(stateful_set, name))
-}
-
-fn mounts(stateful_set: &StatefulSetSpec) -> impl Iterator<Item = (&str, &str)> {
-    let containers = stateful_set
-        .template
-        .spec
-        .iter()
-        .flat_map(|spec| &spec.containers);
-    let mounts = containers.flat_map(|container| container.volume_mounts.iter().flatten());
-    mounts.map(|mount| (mount.name.as_str(), mount.mount_path.as_str()))
-}
-
-fn has_claim_template(stateful_set: &StatefulSetSpec, volume: &str) -> bool {
-    let mut templates = stateful_set.volume_claim_templates.iter().flatten();
-    templates.any(|claim| claim.metadata.name.as_deref() == Some(volume))
 }

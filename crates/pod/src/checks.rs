@@ -15,13 +15,14 @@ pub use problem::Problem;
 
 use crate::agent::Agent;
 use crate::command::CommandLine;
+use crate::data::DataVolumes;
 use crate::discovery::{DiscoveryService, is_headless, publishes_not_ready};
 use crate::image::Image;
-use crate::volumes::{is_templated, is_temporary, locate, mount_at, mounts, volume_of};
+use crate::volumes::{locate, mount_at};
 use convene_consul::config::DEFAULT_DATA_DIR;
 use convene_consul::quorum::is_majority;
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
-use k8s_openapi::api::core::v1::{Container, PodSpec, Service, VolumeMount};
+use k8s_openapi::api::core::v1::{Container, PodSpec, Service};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use std::fmt;
 use std::path::Path;
@@ -64,12 +65,10 @@ impl fmt::Display for Mistake {
 /// be persistent.
 pub fn data_outside_volume(agent: &Agent, stateful_set: &StatefulSetSpec) -> Option<Mistake> {
     let raft_dir = Path::new(agent.data_dir.as_ref()?).join("raft");
-    let claim = mounts(agent.container).iter().find(|mount| {
-        is_templated(stateful_set, mount)
-            || volume_of(agent.pod, mount).is_some_and(|it| it.persistent_volume_claim.is_some())
-    })?;
+    let volumes = DataVolumes::of(agent, stateful_set);
+    let claim = volumes.claims.first()?.mount;
     let (volume, path) = (&claim.name, &claim.mount_path);
-    (!agent.is_dev() && !has_persistent_data(agent, stateful_set)).then(|| {
+    (!agent.is_dev() && !volumes.keeps_raft_log()).then(|| {
         Mistake::new(
             Problem::DataNotPersistent,
             &format!(
@@ -86,8 +85,9 @@ pub fn data_outside_volume(agent: &Agent, stateful_set: &StatefulSetSpec) -> Opt
 
 /// Finds servers without a persistent volume for their data.
 pub fn data_not_persistent(agent: &Agent, stateful_set: &StatefulSetSpec) -> Option<Mistake> {
-    if has_persistent_data(agent, stateful_set) {
-        return data_in_image_volume(agent);
+    let volumes = DataVolumes::of(agent, stateful_set);
+    if volumes.keeps_raft_log() {
+        return node_id_not_persistent(agent, &volumes).or_else(|| data_in_image_volume(agent));
     }
     if data_outside_volume(agent, stateful_set).is_some() {
         return None;
@@ -103,10 +103,29 @@ pub fn data_not_persistent(agent: &Agent, stateful_set: &StatefulSetSpec) -> Opt
     ))
 }
 
+/// Finds a persistent volume that holds only the Raft log.
+fn node_id_not_persistent(agent: &Agent, volumes: &DataVolumes) -> Option<Mistake> {
+    let (data_dir, mount) = (agent.data_dir.as_ref()?, volumes.raft?.mount);
+    let (volume, path) = (&mount.name, &mount.mount_path);
+    (!volumes.keeps_node_id()).then(|| {
+        Mistake::new(
+            Problem::DataNotPersistent,
+            &format!(
+                "the volume {volume} is mounted at {path}, so the node ID in {data_dir} is lost \
+                 with the Pod"
+            ),
+            &format!(
+                "{SAVE_SNAPSHOT}. Then mount the volume {volume} at {data_dir} instead, where each \
+                 server starts empty. {RESTORE_SNAPSHOT}"
+            ),
+        )
+    })
+}
+
 /// Applies the rule of [`data_not_persistent`] to an existing Pod, which keeps its own volumes when
 /// the StatefulSet's template changes.
 pub fn pod_without_volume(agent: &Agent) -> Option<Mistake> {
-    let is_persistent = has_persistent_data(agent, &StatefulSetSpec::default())
+    let is_persistent = DataVolumes::of(agent, &StatefulSetSpec::default()).keeps_raft_log()
         && data_in_image_volume(agent).is_none();
     (!is_persistent).then(|| {
         Mistake::new(
@@ -148,20 +167,6 @@ pub fn data_in_image_volume(agent: &Agent) -> Option<Mistake> {
              {RESTORE_SNAPSHOT}"
         ),
     ))
-}
-
-/// Whether the Raft data outlives the Pod. If its path is unknown, any persistent volume counts.
-fn has_persistent_data(agent: &Agent, stateful_set: &StatefulSetSpec) -> bool {
-    let is_persistent = |mount: &VolumeMount| {
-        is_templated(stateful_set, mount)
-            || volume_of(agent.pod, mount).is_some_and(|volume| !is_temporary(volume))
-    };
-    match &agent.data_dir {
-        Some(path) => {
-            mount_at(agent.container, &Path::new(path).join("raft")).is_some_and(is_persistent)
-        }
-        None => mounts(agent.container).iter().any(is_persistent),
-    }
 }
 
 pub fn claims_deleted(stateful_set: &StatefulSetSpec) -> Option<Mistake> {

@@ -9,11 +9,11 @@ mod agent;
 pub mod budget;
 pub mod checks;
 mod command;
+mod data;
 pub mod discovery;
 mod environment;
 mod files;
 mod image;
-mod pvc;
 pub mod shell;
 pub mod signals;
 pub mod values;
@@ -24,8 +24,8 @@ pub use agent::{
     running_containers, runs_consul, runs_other_agent,
 };
 pub use command::{CommandLine, arguments, is_wrapped_in_convene, joined_command};
+pub use data::{DataVolumes, MountedVolume, data_container, pvc_for_directory};
 pub use image::Image;
-pub use pvc::pvc_for_directory;
 
 #[cfg(test)]
 mod tests;

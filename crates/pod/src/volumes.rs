@@ -1,10 +1,21 @@
 //! Finds the volume behind a path in a container.
 
-use convene_kubernetes::pod::EPHEMERAL_VOLUME_TYPES;
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
 use k8s_openapi::api::core::v1::{Container, PodSpec, Volume, VolumeMount};
 use serde_json::json;
 use std::path::{Path, PathBuf};
+
+/// The volume types whose content is deleted with the Pod.
+const EPHEMERAL_VOLUME_TYPES: [&str; 8] = [
+    "configMap",
+    "csi",
+    "downwardAPI",
+    "emptyDir",
+    "ephemeral",
+    "image",
+    "projected",
+    "secret",
+];
 
 pub fn mounts(container: &Container) -> &[VolumeMount] {
     container.volume_mounts.as_deref().unwrap_or_default()

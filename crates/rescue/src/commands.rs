@@ -597,7 +597,7 @@ impl CommandBuilder<'_> {
         ])
     }
 
-    /// Returns a Pod that mounts the data volume of `spec` and runs `script` for at most
+    /// Returns a Pod that mounts the data volumes of `spec` and runs `script` for at most
     /// `deadline_secs`. The Pod has no labels, so that no Service or StatefulSet selects it.
     fn helper_pod(
         &self,
@@ -608,7 +608,12 @@ impl CommandBuilder<'_> {
         deadline_secs: u32,
     ) -> Option<Value> {
         let container = &self.view.objects.container;
-        let (mount, volume) = self.view.objects.data_volume(spec)?;
+        let data = self.view.objects.data_volumes_of(spec);
+        let (mounts, mut volumes): (Vec<_>, Vec<_>) =
+            data.all().map(|it| (it.mount, it.volume)).unzip();
+        mounts.first()?;
+        // One volume can be mounted at both paths.
+        volumes.dedup();
         // Minimal resources fit on a full node, but a LimitRange may reject them. If the namespace
         // may have a LimitRange, use the server's own resources, which are known to be accepted.
         let resources = match self.view.objects.has_limit_range {
@@ -624,7 +629,7 @@ impl CommandBuilder<'_> {
             "metadata": {"name": name, "ownerReferences": [owner], "annotations": no_sidecars},
             "spec": {
                 "nodeName": spec.node_name, "nodeSelector": spec.node_selector,
-                "tolerations": spec.tolerations, "volumes": [volume],
+                "tolerations": spec.tolerations, "volumes": volumes,
                 "securityContext": spec.security_context,
                 // The ServiceAccount may provide additional image pull secrets.
                 "imagePullSecrets": spec.image_pull_secrets,
@@ -634,7 +639,7 @@ impl CommandBuilder<'_> {
                 "containers": [{
                     "name": HELPER_CONTAINER, "image": container.image, "imagePullPolicy": "IfNotPresent",
                     "command": ["sh", "-c", script],
-                    "volumeMounts": [mount], "securityContext": container.security_context,
+                    "volumeMounts": mounts, "securityContext": container.security_context,
                     "resources": resources,
                 }],
             },

@@ -1,9 +1,10 @@
 //! Finds the PersistentVolumeClaim that holds this server's data.
 
 use super::Context;
-use convene_kubernetes::{Error, pod};
+use convene_kubernetes::Error;
 use convene_pod::checks::{self, Mistake};
-use convene_pod::{Agent, agent_container, pvc_for_directory};
+use convene_pod::volumes::claim_template_names;
+use convene_pod::{Agent, data_container, pvc_for_directory};
 use convene_report::Reason;
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -26,8 +27,8 @@ impl Context {
             .map(Option::as_ref)
     }
 
-    /// Looks up the PVC that is mounted at the data directory. Warns if the StatefulSet has a
-    /// volume claim template but mounts it elsewhere, or where the image's own volume hides it.
+    /// Looks up the PVC that is mounted at the data directory. Warns if the servers have PVCs, but
+    /// keep some of their data elsewhere.
     async fn find_pvc(&self) -> Result<Option<OwnerReference>, Error> {
         if self.kube_and_stateful_set_name().is_err() {
             return Ok(None);
@@ -36,36 +37,31 @@ impl Context {
         let spec = stateful_set
             .and_then(|object| object.spec)
             .unwrap_or_default();
-        if let Some(name) = pvc_for_directory(&spec, self.config.pod_name(), &self.data.path) {
-            let claim = self.kube.get::<PersistentVolumeClaim>(&name).await?;
-            let owner = claim.and_then(|claim| claim.owner_ref(&()));
-            let owner = owner.ok_or(Error::Missing { name })?;
-            if let Some(mistake) = data_in_image_volume(&spec, &self.data.path) {
-                self.events
-                    .warn(Reason::DataNotPersistent, &mistake.to_string())
-                    .await;
+        let owner = match pvc_for_directory(&spec, self.config.pod_name(), &self.data.path) {
+            Some(name) => {
+                let claim = self.kube.get::<PersistentVolumeClaim>(&name).await?;
+                let owner = claim.and_then(|claim| claim.owner_ref(&()));
+                Some(owner.ok_or(Error::Missing { name })?)
             }
-            return Ok(Some(owner));
+            None if claim_template_names(&spec).is_empty() => return Ok(None),
+            None => None,
+        };
+        if let Some(mistake) = misplaced_data(&spec, &self.data.path) {
+            self.events
+                .warn(Reason::DataNotPersistent, &mistake.to_string())
+                .await;
         }
-        if let Some((template, path)) = pod::first_templated_volume(&spec) {
-            let directory = self.data.path.display();
-            let message = format!(
-                "{directory} is not on a persistent volume, so its data is lost with this Pod. \
-                 Save the data with `consul snapshot save`. Then mount the volume {template} \
-                 there, instead of at {path}"
-            );
-            self.events.warn(Reason::DataNotPersistent, &message).await;
-        }
-        Ok(None)
+        Ok(owner)
     }
 }
 
 /// Checks the agent's actual `data_dir`, which the StatefulSet may not show.
-fn data_in_image_volume(stateful_set: &StatefulSetSpec, data_dir: &Path) -> Option<Mistake> {
+fn misplaced_data(stateful_set: &StatefulSetSpec, data_dir: &Path) -> Option<Mistake> {
     let pod = stateful_set.template.spec.as_ref()?;
-    let mut agent = Agent::read(pod, agent_container(pod, &[])?, &[]);
+    let mut agent = Agent::read(pod, data_container(stateful_set, data_dir)?, &[]);
     agent.data_dir = Some(data_dir.to_str()?.to_owned());
-    checks::data_in_image_volume(&agent)
+    checks::data_outside_volume(&agent, stateful_set)
+        .or_else(|| checks::data_not_persistent(&agent, stateful_set))
 }
 
 #[cfg(test)]
@@ -74,23 +70,26 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn image_volume_hides_only_a_mount_above_the_default_data_directory() {
-        for (mount, data_dir, expected) in [
-            (
-                "/consul",
-                "/consul/data",
-                Some(checks::Problem::DataNotPersistent),
-            ),
-            ("/consul", "/consul/state", None),
-            ("/consul/data", "/consul/data", None),
+    fn data_that_is_lost_with_the_pod_is_reported() {
+        for (mount, data_dir, is_lost) in [
+            ("/consul/data", "/consul/data", false),
+            ("/consul/data/raft", "/consul/data", true),
+            ("/data", "/consul/data", true),
+            // The image's own volume hides a mount only above the default data directory.
+            ("/consul", "/consul/data", true),
+            ("/consul", "/consul/state", false),
         ] {
             let container = json!({
                 "name": "consul", "image": "hashicorp/consul", "command": ["/start.sh"],
                 "volumeMounts": [{"name": "data", "mountPath": mount}],
             });
-            let spec = json!({"template": {"spec": {"containers": [container]}}});
+            let spec = json!({
+                "template": {"spec": {"containers": [container]}},
+                "volumeClaimTemplates": [{"metadata": {"name": "data"}}],
+            });
             let spec = serde_json::from_value(spec).unwrap();
-            let check = data_in_image_volume(&spec, Path::new(data_dir)).map(|it| it.check);
+            let check = misplaced_data(&spec, Path::new(data_dir)).map(|it| it.check);
+            let expected = is_lost.then_some(checks::Problem::DataNotPersistent);
             assert_eq!(check, expected, "{mount} {data_dir}");
         }
     }

@@ -185,6 +185,39 @@ fn servers_with_lost_data_are_recognized_behind_new_services() {
     }
 }
 
+/// Earlier builds recorded the PVC at the data directory, even if the Raft log had its own.
+#[test]
+#[ignore = "needs consul"]
+fn servers_with_a_pvc_for_the_raft_log_are_no_copies_after_an_upgrade() {
+    let consul = consul_binary();
+    let (kubernetes, mut servers) = formed(&consul, GRACE_PERIOD);
+    put_on_all(&servers, "kept", "x");
+    let recorded_pvc =
+        |server: &LocalServer| server.json("convene/state.json")["claim_uid"].clone();
+    let before = servers.each_ref().map(recorded_pvc);
+    assert!(before.iter().all(Value::is_string), "{before:?}");
+    servers.iter_mut().for_each(LocalServer::kill);
+
+    let mut mounts = Vec::new();
+    for server in &servers {
+        mounts.push(json!({"name": "raft", "mountPath": server.data.join("raft")}));
+        mounts.push(json!({"name": "data", "mountPath": server.data}));
+        let claim = format!("persistentvolumeclaims/raft-{}", server.name);
+        kubernetes.apply(&claim, json!({"metadata": {"uid": claim}}));
+    }
+    let pods = json!({"spec": {"containers": [{"name": "consul", "volumeMounts": mounts}]}});
+    let templates = json!([{"metadata": {"name": "raft"}}, {"metadata": {"name": "data"}}]);
+    let spec = json!({"template": pods, "volumeClaimTemplates": templates});
+    kubernetes.apply(STATEFUL_SET, json!({"spec": spec}));
+    servers.iter_mut().for_each(|server| start(server, &consul));
+    until_all_ready(&servers);
+    assert_eq!(servers.each_ref().map(recorded_pvc), before);
+    for server in &servers {
+        until_only_key(server, "kept");
+        assert_eq!(server.logged("DataNotPersistent"), None);
+    }
+}
+
 #[test]
 #[ignore = "needs consul"]
 fn volumes_moved_to_new_pvcs_elect_a_leader() {

@@ -197,8 +197,8 @@ fn data_permission_error<'a>(view: &View, server: &'a Server) -> Option<&'a str>
 
 pub fn data_not_readable(view: &View) -> Option<Finding> {
     let objects = &view.objects;
-    // The mount is the same for all servers, so the server name can be empty.
-    let (mount, _) = objects.data_volume(&objects.pod_spec_of(""))?;
+    let mounts = Vec::from_iter(objects.data_volumes().all().map(|it| it.mount));
+    mounts.first()?;
     let container_context = objects
         .container
         .security_context
@@ -218,7 +218,7 @@ pub fn data_not_readable(view: &View) -> Option<Finding> {
         "image": objects.container.image,
         "command": ["chown", "-R", user.to_string(), objects.data_path()],
         "securityContext": {"runAsUser": 0, "runAsNonRoot": false},
-        "volumeMounts": [mount],
+        "volumeMounts": mounts,
         "resources": objects.container.resources.clone().unwrap_or_default(),
     });
     let fix = format!(

@@ -7,13 +7,16 @@ use convene_kubernetes::LogLine;
 use convene_kubernetes::ownership::MarkerOwnership;
 use convene_pod::checks::data_in_image_volume;
 use convene_pod::discovery::{Labels, pod_labels};
-use convene_pod::volumes::{claim_template_names, is_temporary, mount_at, mounts, volume_of};
-use convene_pod::{Agent, Image, agent_container, arguments, init_container, running_containers};
+use convene_pod::volumes::claim_template_names;
+use convene_pod::{
+    Agent, DataVolumes, Image, MountedVolume, agent_container, arguments, init_container,
+    running_containers,
+};
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::batch::v1::CronJob;
 use k8s_openapi::api::core::v1::{
     Container, Event, Node, PersistentVolume, PersistentVolumeClaim,
-    PersistentVolumeClaimVolumeSource, Pod, PodSpec, Service, Volume, VolumeMount,
+    PersistentVolumeClaimVolumeSource, Pod, PodSpec, Service, Volume,
 };
 use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -208,18 +211,15 @@ impl Objects {
         Value::Object(spec)
     }
 
-    /// Returns the mount and volume that hold the data directory. If the directory is unknown,
-    /// falls back to a persistent volume: the one mounted at the image's default directory, or else
-    /// the first.
-    pub fn data_volume(&self, pod: &PodSpec) -> Option<(VolumeMount, Volume)> {
-        let mount = match self.agent().data_dir {
-            Some(data_dir) => mount_at(&self.container, Path::new(&data_dir)),
-            None => mounts(&self.container)
-                .iter()
-                .filter(|mount| volume_of(pod, mount).is_some_and(|it| !is_temporary(it)))
-                .min_by_key(|mount| mount.mount_path != DEFAULT_DATA_DIR),
-        }?;
-        Some((mount.clone(), volume_of(pod, mount)?.clone()))
+    /// Returns the volumes of the template that hold the data.
+    pub fn data_volumes(&self) -> DataVolumes<'_> {
+        DataVolumes::of(&self.agent(), &self.stateful_set)
+    }
+
+    /// Returns the volumes that hold the data in a server's Pod.
+    pub fn data_volumes_of<'a>(&'a self, pod: &'a PodSpec) -> DataVolumes<'a> {
+        let data_dir = self.agent().data_dir;
+        DataVolumes::of_pod(pod, &self.container, data_dir.as_deref().map(Path::new))
     }
 
     /// Returns the data directory for use in a command. If that directory is unknown, falls back
@@ -227,13 +227,17 @@ impl Objects {
     pub fn data_path(&self) -> String {
         self.agent()
             .data_dir
-            .or_else(|| Some(self.data_volume(&self.pod_spec_of(""))?.0.mount_path))
+            .or_else(|| Some(self.data_volumes().directory?.mount.mount_path.clone()))
             .unwrap_or(DEFAULT_DATA_DIR.to_owned())
     }
 
     /// Whether the servers' data is known to outlive their Pods.
     pub fn keeps_data(&self) -> bool {
-        self.has_persistent_volume() && self.image_volume_warning().is_none()
+        let volumes = self.data_volumes();
+        self.has_persistent_volume()
+            && volumes.keeps_raft_log()
+            && volumes.keeps_node_id()
+            && self.image_volume_warning().is_none()
     }
 
     /// Warns if the data is on its volume only with some container runtimes.
@@ -241,22 +245,20 @@ impl Objects {
         Some(data_in_image_volume(&self.agent())?.to_string())
     }
 
-    /// Whether the servers write to a path below a persistent volume. An image's default command
+    /// Whether the servers write some data to a persistent volume. An image's default command
     /// may be `agent -dev`, which writes nothing to disk.
     pub fn has_persistent_volume(&self) -> bool {
-        let volume = self.data_volume(&self.pod_spec_of(""));
         let agent = self.agent();
         !agent.is_dev()
             && !agent.uses_default_command()
-            && volume.is_some_and(|(_, volume)| !is_temporary(&volume))
+            && self.data_volumes().all().any(MountedVolume::is_persistent)
     }
 }
 
 /// Returns the name of a volume's PVC if it ends with the server's name. Any other PVC may be
 /// shared with other servers.
-pub fn dedicated_claim(volume: &Volume, server: &str) -> Option<String> {
-    let name = &volume.persistent_volume_claim.as_ref()?.claim_name;
-    name.ends_with(server).then(|| name.clone())
+pub fn dedicated_claim(volume: MountedVolume, server: &str) -> Option<String> {
+    volume.claim_name(server).filter(|it| it.ends_with(server))
 }
 
 /// Returns the StorageClass that a PVC names. `None` requests the default class.

@@ -117,6 +117,8 @@ pub enum Storage {
     ClaimGone,
     /// Another volume that outlives the Pod, such as a hostPath.
     Volume,
+    /// The Raft log is on a volume that outlives the Pod, but the node ID is not.
+    RaftLogOnly,
     /// A volume that is deleted with the Pod, such as an emptyDir.
     Pod,
     /// The container's writable layer, which is lost on restart.
@@ -278,6 +280,11 @@ impl Server {
     /// Whether the agent encrypts its gossip. `None` if its files are unknown.
     pub fn has_gossip_key(&self) -> Option<bool> {
         Some(!self.disk.get()?.keyring.is_empty() || self.settings.gossip_key.is_some())
+    }
+
+    /// Whether the node ID and the Raft log may outlive the container.
+    pub fn survives_restart(&self) -> bool {
+        !matches!(self.storage, Storage::Container | Storage::RaftLogOnly)
     }
 
     pub fn is_terminating_on_ready_node(&self) -> bool {

@@ -11,16 +11,16 @@ use crate::cluster::{Claim, Known, RescueRecord, Rollout, Server, Storage, View}
 use convene_kubernetes::ownership::{MarkerOwnership, is_restart_lock};
 use convene_kubernetes::stateful_set::{lock_name, marker_name, ordinals};
 use convene_kubernetes::{Error, Kube};
-use convene_pod::volumes::is_temporary;
 use futures_util::future::{OptionFuture, join_all, try_join_all};
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{
-    ConfigMap, Event, Node, PersistentVolume, PersistentVolumeClaim, Pod,
+    ConfigMap, Event, Node, PersistentVolume, PersistentVolumeClaim, Pod, PodSpec,
 };
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 
 /// The label selector of the CronJob of deploy/components/backup.
 const BACKUP_SELECTOR: &str = "app.kubernetes.io/name=consul,app.kubernetes.io/component=backup";
@@ -277,16 +277,26 @@ async fn offers_volumes(
     Some(available.count() >= needed_count)
 }
 
+/// Returns the name of the server's own PVC that holds its Raft log, or else the kind of storage.
+fn raft_claim(objects: &Objects, pod: &PodSpec, server: &str) -> ControlFlow<Storage, String> {
+    let volumes = objects.data_volumes_of(pod);
+    ControlFlow::Break(match volumes.raft {
+        None => Storage::Container,
+        Some(_) if !volumes.keeps_raft_log() => Storage::Pod,
+        Some(_) if !volumes.keeps_node_id() => Storage::RaftLogOnly,
+        Some(volume) => match dedicated_claim(volume, server) {
+            Some(name) => return ControlFlow::Continue(name),
+            None => Storage::Volume,
+        },
+    })
+}
+
 async fn storage(kube: &Kube, server: &Server, objects: &Objects) -> Storage {
     let spec = server.pod.as_ref().and_then(|pod| pod.spec.clone());
     let spec = spec.unwrap_or_else(|| objects.pod_spec_of(&server.name));
-    let volume = match objects.data_volume(&spec) {
-        None => return Storage::Container,
-        Some((_, volume)) if is_temporary(&volume) => return Storage::Pod,
-        Some((_, volume)) => volume,
-    };
-    let Some(name) = dedicated_claim(&volume, &server.name) else {
-        return Storage::Volume;
+    let name = match raft_claim(objects, &spec, &server.name) {
+        ControlFlow::Continue(name) => name,
+        ControlFlow::Break(storage) => return storage,
     };
     let claim: PersistentVolumeClaim = match kube.get(&name).await {
         Ok(Some(claim)) => claim,
@@ -366,4 +376,66 @@ pub async fn read_prunable_volume(kube: &Kube, objects: &Objects) -> Option<Pers
     })?;
     let name = claim.spec.as_ref()?.volume_name.as_ref()?;
     kube.get_cluster_scoped(name).await.ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::typed;
+    use convene_consul::survivors::OldVolume;
+    use serde_json::{Value, json};
+
+    /// A StatefulSet without claim templates, with these volume sources at `/data` and `/data/raft`.
+    fn view_with(directory: &Value, raft: &Value) -> View {
+        let (mut volumes, mut mounts) = (Vec::new(), Vec::new());
+        for (name, path, source) in [("a", "/data", directory), ("b", "/data/raft", raft)] {
+            if !source.is_null() {
+                let mut volume = source.clone();
+                volume["name"] = json!(name);
+                volumes.push(volume);
+                mounts.push(json!({"name": name, "mountPath": path}));
+            }
+        }
+        let container = json!({
+            "name": "consul", "image": "consul", "args": ["agent", "-data-dir=/data"],
+            "volumeMounts": mounts,
+        });
+        let pod = json!({"containers": [container], "volumes": volumes});
+        view_of(typed(json!({"spec": {"template": {"spec": pod}}})))
+    }
+
+    #[test]
+    fn storage_is_that_of_the_raft_log() {
+        let pvc = |name| json!({"persistentVolumeClaim": {"claimName": name}});
+        let (data, raft) = (pvc("data-consul-0"), pvc("raft-consul-0"));
+        let (none, empty_dir) = (Value::Null, json!({"emptyDir": {}}));
+        let claim = |name: &str| ControlFlow::Continue(name.to_owned());
+        for (directory, log, expected) in [
+            (&data, &none, claim("data-consul-0")),
+            (&data, &raft, claim("raft-consul-0")),
+            (&data, &empty_dir, ControlFlow::Break(Storage::Pod)),
+            (&none, &none, ControlFlow::Break(Storage::Container)),
+            (&none, &raft, ControlFlow::Break(Storage::RaftLogOnly)),
+            (&empty_dir, &raft, ControlFlow::Break(Storage::RaftLogOnly)),
+        ] {
+            let view = view_with(directory, log);
+            let pod = view.objects.pod_spec_of("consul-0");
+            let actual = raft_claim(&view.objects, &pod, "consul-0");
+            assert_eq!(actual, expected, "{directory} {log}");
+            assert_eq!(view.objects.keeps_data(), actual.is_continue());
+        }
+    }
+
+    #[test]
+    fn raft_log_on_its_own_volume_is_not_lost_with_the_pod() {
+        let old_volume = |storage| {
+            let server = Server {
+                storage,
+                ..Server::default()
+            };
+            View::default().old_volume(&server)
+        };
+        assert_eq!(old_volume(Storage::Container), OldVolume::Deleted);
+        assert_eq!(old_volume(Storage::RaftLogOnly), OldVolume::Unknown);
+    }
 }

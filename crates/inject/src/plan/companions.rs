@@ -8,7 +8,8 @@ use crate::read::config::port_settings;
 use crate::read::rbac::{custom_role, generated_namesake, generated_replicas, grants_pod_list};
 use crate::values::{is_same_object, name};
 use convene_kubernetes::pod::REACHABLE;
-use convene_pod::volumes::{is_templated, mounts, volume_of};
+use convene_pod::DataVolumes;
+use convene_pod::volumes::claim_template_names;
 use convene_report::{Failure, Reason};
 use serde_json::Value;
 
@@ -89,20 +90,17 @@ fn needs_disruption_budget(servers: &Servers) -> bool {
 
 /// Returns the names of the PVCs that the agents in these Pods mount.
 fn claims(servers: &Servers, pods: &[String]) -> Vec<String> {
-    let templates = servers.claim_templates().into_iter();
-    let mut claims: Vec<String> = templates
-        .flat_map(|template| pods.iter().map(move |pod| format!("{template}-{pod}")))
-        .chain(
-            mounts(servers.agent.container)
-                .iter()
-                .filter(|mount| !is_templated(&servers.objects.spec, mount))
-                .filter_map(|mount| {
-                    volume_of(servers.agent.pod, mount)?
-                        .persistent_volume_claim
-                        .as_ref()
-                })
-                .map(|source| source.claim_name.clone()),
-        )
+    let mut volumes = DataVolumes::of(&servers.agent, &servers.objects.spec).claims;
+    // List them in the order of the claim templates, so that a rerun doesn't change the Role.
+    let templates = claim_template_names(&servers.objects.spec);
+    volumes.sort_by_key(|claim| {
+        let index = templates.iter().position(|it| *it == claim.mount.name);
+        index.unwrap_or(usize::MAX)
+    });
+    volumes.dedup_by_key(|claim| &claim.mount.name);
+    let mut claims: Vec<String> = volumes
+        .iter()
+        .flat_map(|volume| pods.iter().filter_map(|pod| volume.claim_name(pod)))
         .collect();
     claims.dedup();
     claims

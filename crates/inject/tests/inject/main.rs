@@ -717,6 +717,18 @@ fn role_is_restricted_to_the_servers_pvcs() {
 }
 
 #[test]
+fn role_names_a_pvc_once_if_it_is_mounted_twice() {
+    let mounts = ["/consul/data", "/backup"].map(|it| json!({"name": "data", "mountPath": it}));
+    let set = stateful_set(&json!({"args": ["agent", "-server"], "volumeMounts": mounts}));
+    let objects = objects(&set.to_string());
+    let rules = find(&objects, "Role", "consul-convene")["rules"].as_array();
+    let is_pvc_rule = |rule: &&Value| rule["resources"] == json!(["persistentvolumeclaims"]);
+    let rule = rules.unwrap().iter().find(is_pvc_rule).unwrap();
+    let expected = Vec::from_iter((0..5).map(|number| format!("data-consul-{number}")));
+    assert_eq!(rule["resourceNames"], json!(expected));
+}
+
+#[test]
 fn missing_persistent_volume_is_reported() {
     let report = |container: Value, volumes: Value| {
         let set = with_pod_spec(stateful_set(&container), json!({ "volumes": volumes }));

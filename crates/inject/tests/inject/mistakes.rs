@@ -257,6 +257,13 @@ fn single_server_is_warned_about_its_data_but_not_about_peers() {
 }
 
 #[test]
+fn volume_for_only_the_raft_log_is_reported() {
+    let mounts = json!([{"name": "data", "mountPath": "/consul/data/raft"}]);
+    let set = stateful_set(&json!({"args": ["agent", "-server"], "volumeMounts": mounts}));
+    assert_eq!(checks(&set.to_string()), ["DataNotPersistent"]);
+}
+
+#[test]
 fn servers_without_volumes_are_referred_to_the_guide() {
     let set = stateful_set(&json!({"args": ["agent", "-server"], "volumeMounts": []})).to_string();
     assert_eq!(checks(&set), ["DataNotPersistent"]);

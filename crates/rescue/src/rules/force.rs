@@ -373,7 +373,10 @@ fn fence(situation: &Situation, server: &Server) -> Result<Option<RescueStep>, B
             move_aside.because(format!(
                 "you declared the data of {name} lost: move it aside, so that it cannot come back"
             ))
-        } else if matches!(server.storage, Storage::Volume | Storage::Unknown) {
+        } else if matches!(
+            server.storage,
+            Storage::Volume | Storage::RaftLogOnly | Storage::Unknown
+        ) {
             return Ok(None);
         } else {
             let power_off_hint = match &server.node {

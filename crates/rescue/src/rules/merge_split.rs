@@ -6,7 +6,7 @@
 use super::situation::{RuleResult, Situation, server_names};
 use crate::action::{Action, Blocker, Consent, Loss, Needs};
 use convene_doctor::checks::rescue_command;
-use convene_doctor::cluster::{DataCounts, RaftRole, Server, Storage, names};
+use convene_doctor::cluster::{DataCounts, RaftRole, Server, names};
 use std::cmp::Reverse;
 
 /// Plans to replace the data of all other clusters with a copy from the cluster that is kept.
@@ -209,7 +209,7 @@ fn servers_to_suspend(
 
 /// Fails unless the server's files are accessible and survive a container restart.
 pub fn require_restartable(server: &Server) -> Result<(), Blocker> {
-    if server.storage != Storage::Container && server.disk.get().is_some() {
+    if server.survives_restart() && server.disk.get().is_some() {
         return Ok(());
     }
     Err(match server.disk.why_unknown() {

@@ -37,8 +37,7 @@ pub fn restart_agents_with_sealed_log(situation: &Situation) -> RuleResult {
 
 /// Whether a restart preserves the server's data and Raft configuration.
 pub fn can_restart(server: &Server) -> bool {
-    server.storage != Storage::Container
-        && server.disk.get().is_some_and(|disk| !disk.has_peers_json)
+    server.survives_restart() && server.disk.get().is_some_and(|disk| !disk.has_peers_json)
 }
 
 /// Saves the PVCs that no running container can read, if `steps` put their data at risk.

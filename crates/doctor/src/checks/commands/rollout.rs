@@ -74,15 +74,15 @@ pub fn delete_pods(view: &View, servers: &[&Server]) -> String {
     )
 }
 
-/// Returns the command that deletes a server's PVC and Pod, so that it rejoins with an empty
+/// Returns the command that deletes a server's data PVCs and Pod, so that it rejoins with an empty
 /// disk.
 pub fn wipe_server(view: &View, server: &str) -> String {
-    let volume = view.objects.data_volume(&view.objects.pod_spec_of(server));
-    let claim = volume.and_then(|(_, volume)| dedicated_claim(&volume, server));
-    let claim = claim.map(|name| format!("pvc/{name} ")).unwrap_or_default();
+    let claims: String = (view.objects.data_volumes().all())
+        .filter_map(|volume| Some(format!("pvc/{} ", dedicated_claim(volume, server)?)))
+        .collect();
     kubectl(
         view,
-        &format!("delete --ignore-not-found {claim}pod/{server}"),
+        &format!("delete --ignore-not-found {claims}pod/{server}"),
     )
 }
 

@@ -91,6 +91,11 @@ pub const CASES: &[CheckCase] = &[
         |view| set_args(view, &["agent", "-node=a-dev"]),
     ),
     (
+        "DataNotPersistent",
+        |view| use_image(view, "consul:1.15.4", "/consul/data/raft"),
+        |view| use_image(view, "consul:1.15.4", "/consul/data/"),
+    ),
+    (
         "ClaimsDeleted",
         |view| set_pvc_retention(view, "Delete"),
         |view| set_pvc_retention(view, "Retain"),
