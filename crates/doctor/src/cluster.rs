@@ -9,7 +9,7 @@
 mod diagnosis;
 mod known;
 pub mod loss;
-
+mod manifest;
 pub mod objects;
 pub(crate) mod other_pods;
 mod raft;
@@ -24,6 +24,7 @@ pub use crate::agent::{AgentState, CatalogNode};
 pub use convene_consul::{Member, RaftServer};
 pub use diagnosis::{Diagnosis, DiscoverReport};
 pub use known::Known;
+pub use manifest::Manifest;
 pub use raft::{RaftRole, Voter, WriteAvailability};
 pub use server::{Claim, DiskState, InitContainer, PodState, Server, Storage, names};
 pub use view::{RescueRecord, Rollout, View};

@@ -199,7 +199,7 @@ impl Collector {
             let shell = Shell {
                 kubectl: &self.inspector.kubectl,
                 pod: &server.name,
-                container: &objects.container.name,
+                container: &objects.container().name,
             };
             match shell.discover(&server.settings, &convene).await {
                 Ok(report) => {
@@ -311,7 +311,7 @@ async fn find_stateful_set(kube: &Kube) -> Result<String, Failure> {
         }
         (list_result, _) => list_result?,
     };
-    candidates.retain(|stateful_set| runs_consul(&Objects::of(stateful_set.clone()).container));
+    candidates.retain(|stateful_set| runs_consul(Objects::of(stateful_set.clone()).container()));
     if candidates.iter().any(looks_like_servers) {
         candidates.retain(looks_like_servers);
     }

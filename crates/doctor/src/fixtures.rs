@@ -1,7 +1,8 @@
 //! Test helpers shared by the doctor checks and the rescue rules. Both crates compile this file.
 
-use super::cluster::{AgentState, DiskState, Known, View};
-use k8s_openapi::api::core::v1::Container;
+use super::cluster::{AgentState, DiskState, Known, Manifest, View};
+use k8s_openapi::api::apps::v1::StatefulSetSpec;
+use k8s_openapi::api::core::v1::{Container, PodSpec};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -12,22 +13,49 @@ pub const SECRET: &str = "pl4nted";
 /// container. It is planted last, because a test may have replaced any of these.
 pub fn with_secrets(view: &View) -> View {
     let mut view = view.clone();
-    let objects = &mut view.objects;
-    plant_secret(&mut objects.container);
-    let pods = view
-        .servers
-        .iter_mut()
-        .filter_map(|server| server.pod.as_mut()?.spec.as_mut());
-    for pod in pods
-        .chain(&mut objects.stateful_set.template.spec)
-        .chain([&mut objects.pod_spec])
-    {
+    let plant_in_pod = |pod: &mut PodSpec| {
         let init_containers = pod.init_containers.iter_mut().flatten();
         init_containers
             .chain(&mut pod.containers)
             .for_each(plant_secret);
-    }
+    };
+    view.edit_pod_spec(plant_in_pod);
+    view.servers
+        .iter_mut()
+        .filter_map(|server| server.pod.as_mut()?.spec.as_mut())
+        .for_each(plant_in_pod);
     view
+}
+
+/// Changes the manifest of a view's StatefulSet, but not the Pods that exist.
+pub trait EditManifest {
+    fn edit_json(&mut self, edit: impl FnOnce(&mut Value));
+
+    /// Drops the fields that [`StatefulSetSpec`] lacks.
+    fn edit_spec(&mut self, edit: impl FnOnce(&mut StatefulSetSpec)) {
+        self.edit_json(|json| {
+            let mut spec = typed(json.take());
+            edit(&mut spec);
+            *json = json!(spec);
+        });
+    }
+
+    fn edit_pod_spec(&mut self, edit: impl FnOnce(&mut PodSpec)) {
+        self.edit_spec(|spec| edit(spec.template.spec.as_mut().unwrap()));
+    }
+
+    /// Edits the first container, which runs the agent in all fixtures.
+    fn edit_container(&mut self, edit: impl FnOnce(&mut Container)) {
+        self.edit_pod_spec(|pod| edit(&mut pod.containers[0]));
+    }
+}
+
+impl EditManifest for View {
+    fn edit_json(&mut self, edit: impl FnOnce(&mut Value)) {
+        let mut json = self.objects.manifest.json().clone();
+        edit(&mut json);
+        self.objects.manifest = Manifest::parse(json).unwrap();
+    }
 }
 
 fn plant_secret(container: &mut Container) {

@@ -169,7 +169,7 @@ fn kv_entry_count(server: &Server) -> Option<usize> {
 fn version<'a>(view: &View, server: &'a Server) -> Option<&'a str> {
     server.version().or_else(|| {
         let mut containers = server.pod.as_ref()?.spec.as_ref()?.containers.iter();
-        Image::of(containers.find(|container| container.name == view.objects.container.name)?).tag
+        Image::of(containers.find(|container| container.name == view.objects.container().name)?).tag
     })
 }
 

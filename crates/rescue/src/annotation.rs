@@ -65,7 +65,7 @@ async fn try_write(
     // strategy may have changed since an earlier run. While a rescue has paused rollouts, keep the
     // recorded original instead.
     if view.paused_strategy().is_none() {
-        record.strategy = json!(view.objects.spec_json.get("updateStrategy"));
+        record.strategy = json!(view.objects.manifest.json().get("updateStrategy"));
     }
     (record.by, record.at) = (current_operator(), view.now);
     record.done.extend(milestone.map(Milestone::stored_name));

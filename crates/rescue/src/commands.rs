@@ -306,7 +306,7 @@ impl CommandBuilder<'_> {
     /// Returns the arguments that run `commands` in a server's data directory, stopping at the
     /// first failure.
     fn script(&self, server: &str, commands: &[&str]) -> Vec<String> {
-        let container = &self.view.objects.container.name;
+        let container = &self.view.objects.container().name;
         self.view
             .kubectl
             .shell(server, container, &self.in_data_dir(server, commands))
@@ -373,7 +373,7 @@ impl CommandBuilder<'_> {
 
     /// Describes the download of a server's Raft data. Each save gets its own file.
     fn archive_of(&self, server: &String) -> Archive {
-        let container = &self.view.objects.container.name;
+        let container = &self.view.objects.container().name;
         let script = self.in_data_dir(server, &[TAR]);
         Archive {
             server: server.clone(),
@@ -413,7 +413,7 @@ impl CommandBuilder<'_> {
         old_raft_dir: &str,
     ) -> Vec<StepCommand> {
         let unpack = "tar x -C raft.new raft";
-        let container = &self.view.objects.container.name;
+        let container = &self.view.objects.container().name;
         let copy = servers.iter().map(|server| {
             let script = self.in_data_dir(server, &["rm -rf raft.new && mkdir raft.new", unpack]);
             StepCommand::Kubectl {
@@ -444,7 +444,7 @@ impl CommandBuilder<'_> {
     /// command might fail to match a voter to a server name, the voter's Raft address is added to
     /// the flag too. Every version of convene accepts addresses there.
     fn recover(&self, server: &Server, lost: &[String], flags: &[&str]) -> StepCommand {
-        let (view, container) = (self.view, &self.view.objects.container);
+        let (view, container) = (self.view, self.view.objects.container());
         let unmatched_addresses = view.voters_of(server).into_iter().filter_map(|voter| {
             let is_matched_by_name = view.server_of(&voter).is_some_and(|server| {
                 if lost.contains(&server.name) {
@@ -607,7 +607,7 @@ impl CommandBuilder<'_> {
         script: &str,
         deadline_secs: u32,
     ) -> Option<Value> {
-        let container = &self.view.objects.container;
+        let container = self.view.objects.container();
         let data = self.view.objects.data_volumes_of(spec);
         let (mounts, mut volumes): (Vec<_>, Vec<_>) =
             data.all().map(|it| (it.mount, it.volume)).unzip();
@@ -674,7 +674,7 @@ impl CommandBuilder<'_> {
     fn create_pod(&self, server: &Server) -> Vec<StepCommand> {
         let (view, objects) = (self.view, &self.view.objects);
         let mut metadata = objects
-            .stateful_set
+            .stateful_set()
             .template
             .metadata
             .clone()

@@ -217,8 +217,7 @@ pub fn add_convene(view: &mut View) {
 
 /// Sets `bootstrap_expect` to 1 in the Pod template.
 pub fn set_expect_of_one(view: &mut View) {
-    let pod = &mut view.objects.spec_json["template"]["spec"];
-    pod["containers"][0]["args"] = json!(["agent", "-bootstrap-expect=1"]);
+    view.edit_container(|it| it.args = typed(json!(["agent", "-bootstrap-expect=1"])));
 }
 
 /// Scales the StatefulSet down, keeping the PVCs of the removed servers.

@@ -250,8 +250,8 @@ fn helper_pod_inherits_server_resources_and_service_account() {
     {
         let mut view = healthy(3);
         view.objects.has_limit_range = has_limit_range;
-        view.objects.container.resources = typed(server_resources.clone());
-        view.objects.pod_spec.service_account_name = Some("servers".into());
+        view.edit_container(|it| it.resources = typed(server_resources.clone()));
+        view.edit_pod_spec(|it| it.service_account_name = Some("servers".into()));
         let pod = created_pod(&view, &save_stopped(2));
         let resources = &pod["spec"]["containers"][0]["resources"];
         assert!(resources.is_object(), "{pod}");
@@ -263,12 +263,14 @@ fn helper_pod_inherits_server_resources_and_service_account() {
 #[test]
 fn copies_of_the_template_keep_unknown_fields() {
     let mut view = healthy(3);
-    let spec = &mut view.objects.spec_json["template"]["spec"];
     let volume = json!({"name": "tls", "futureSource": {}});
-    spec["volumes"] = json!([{"name": "data", "emptyDir": {}}, volume]);
-    spec["containers"][0]["futureField"] = json!(true);
-    spec["containers"][0]["args"] = json!(["agent", "-bootstrap-expect=1"]);
-    let mut template = view.objects.spec_json["template"].clone();
+    view.edit_json(|json| {
+        let spec = &mut json["template"]["spec"];
+        spec["volumes"] = json!([{"name": "data", "emptyDir": {}}, volume]);
+        spec["containers"][0]["futureField"] = json!(true);
+        spec["containers"][0]["args"] = json!(["agent", "-bootstrap-expect=1"]);
+    });
+    let mut template = view.objects.manifest.json()["template"].clone();
 
     let claim = json!({"name": "data", "persistentVolumeClaim": {"claimName": "data-consul-1"}});
     assert_eq!(

@@ -309,7 +309,7 @@ pub fn prevention_advice(commands: &CommandBuilder, replicas_before: usize) -> O
     };
     let unscheduled = unscheduled_servers(view).unwrap_or_default();
     let is_parallel =
-        view.objects.stateful_set.pod_management_policy.as_deref() == Some("Parallel");
+        view.objects.stateful_set().pod_management_policy.as_deref() == Some("Parallel");
     let advice = [
         (
             replicas != replicas_before,

@@ -66,7 +66,7 @@ pub(super) mod tests {
     }
 
     fn disable_by_flag(view: &mut View) {
-        let command = view.objects.container.command.as_mut().unwrap();
-        command.insert(2, "--auto-repair=false".to_owned());
+        let flag = "--auto-repair=false".to_owned();
+        view.edit_container(|it| it.command.as_mut().unwrap().insert(2, flag));
     }
 }

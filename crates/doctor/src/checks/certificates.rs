@@ -161,7 +161,7 @@ fn reload_fix(view: &View) -> String {
 fn has_sub_path(view: &View, servers: &[&Server]) -> bool {
     servers
         .iter()
-        .filter_map(|server| mount_at(&view.objects.container, certificate_file(server)?))
+        .filter_map(|server| mount_at(view.objects.container(), certificate_file(server)?))
         .any(|mount| mount.sub_path.is_some() || mount.sub_path_expr.is_some())
 }
 
@@ -222,13 +222,13 @@ fn certificate_location(view: &View, server: &Server) -> Option<String> {
     let file = certificate_file(server)?;
     let secret = view
         .objects
-        .container
+        .container()
         .volume_mounts
         .iter()
         .flatten()
         .filter(|mount| file.starts_with(Path::new(&mount.mount_path)))
         .find_map(|mount| {
-            let mut volumes = view.objects.pod_spec.volumes.iter().flatten();
+            let mut volumes = view.objects.pod_spec().volumes.iter().flatten();
             volumes
                 .find(|volume| volume.name == mount.name)?
                 .secret
@@ -443,8 +443,7 @@ pub(super) mod tests {
     fn certificate_in_a_sub_path_needs_a_restart() {
         let mut view = after_one_restart();
         let mount = json!({"name": "tls", "mountPath": "/tls/cert.pem", "subPath": "cert.pem"});
-        let mounts = view.objects.container.volume_mounts.get_or_insert_default();
-        mounts.push(typed(mount));
+        view.edit_container(|it| it.volume_mounts.get_or_insert_default().push(typed(mount)));
         for number in [0, 1] {
             disk(&mut view, number).certificate_expiry = LONG_AGO.parse().ok();
         }

@@ -146,7 +146,7 @@ impl CheckInput {
             Self::Variables => {
                 // Without `envFrom`, the Pod spec shows all variables. With it, they can be read
                 // only inside the container.
-                objects.container.env_from.as_ref()?;
+                objects.container().env_from.as_ref()?;
                 return Self::ContainerFiles.why_unavailable(view);
             }
             Self::DisruptionBudgets => objects.budgets.why_unknown(),

@@ -140,7 +140,7 @@ fn exec(view: &View, server: &str, command: &str) -> String {
         view,
         &format!(
             "exec {server} -c {} -- {command}",
-            view.objects.container.name
+            view.objects.container().name
         ),
     )
 }

@@ -31,7 +31,12 @@ const NON_DATA_ERRORS: [(LogPattern, &str); 3] = [
 ];
 
 pub fn out_of_memory(view: &View) -> Option<Finding> {
-    let resources = view.objects.container.resources.clone().unwrap_or_default();
+    let resources = view
+        .objects
+        .container()
+        .resources
+        .clone()
+        .unwrap_or_default();
     let limit = resources.limits.unwrap_or_default().remove("memory");
     let advice = "see docs/operate.md#how-much-memory-and-disk";
     let (details, fix) = match limit.and_then(|limit| Some((doubled(&limit.0)?, limit.0))) {
@@ -58,7 +63,7 @@ pub fn out_of_memory(view: &View) -> Option<Finding> {
 
 /// Whether the server was OOM-killed, either recently or without running again since.
 fn was_oom_killed(view: &View, server: &Server) -> bool {
-    last_termination(server, &view.objects.container.name).is_some_and(|terminated| {
+    last_termination(server, &view.objects.container().name).is_some_and(|terminated| {
         let is_recent =
             (terminated.finished_at.iter()).any(|end| view.is_within(OOM_REPORT_WINDOW, end.0));
         is_out_of_memory(terminated) && (is_recent || server.state != PodState::Running)

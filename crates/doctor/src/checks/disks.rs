@@ -200,12 +200,12 @@ pub fn data_not_readable(view: &View) -> Option<Finding> {
     let mounts = Vec::from_iter(objects.data_volumes().all().map(|it| it.mount));
     mounts.first()?;
     let container_context = objects
-        .container
+        .container()
         .security_context
         .clone()
         .unwrap_or_default();
     let pod_context = objects
-        .pod_spec
+        .pod_spec()
         .security_context
         .clone()
         .unwrap_or_default();
@@ -215,11 +215,11 @@ pub fn data_not_readable(view: &View) -> Option<Finding> {
         .unwrap_or(IMAGE_USER);
     let chown_container = json!({
         "name": "own-data",
-        "image": objects.container.image,
+        "image": objects.container().image,
         "command": ["chown", "-R", user.to_string(), objects.data_path()],
         "securityContext": {"runAsUser": 0, "runAsNonRoot": false},
         "volumeMounts": mounts,
-        "resources": objects.container.resources.clone().unwrap_or_default(),
+        "resources": objects.container().resources.clone().unwrap_or_default(),
     });
     let fix = format!(
         "# this init container changes the owner of the files. Remove it once all servers are \

@@ -151,7 +151,7 @@ fn selects_servers(view: &View, service: &Service) -> bool {
 
 /// Resolves a Service port to its container port.
 pub(super) fn target_port(view: &View, port: &ServicePort) -> Option<u16> {
-    let mut container_ports = view.objects.container.ports.iter().flatten();
+    let mut container_ports = view.objects.container().ports.iter().flatten();
     let number = match &port.target_port {
         Some(IntOrString::Int(number)) => *number,
         Some(IntOrString::String(name)) => container_ports

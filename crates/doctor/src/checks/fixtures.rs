@@ -83,7 +83,7 @@ pub fn healthy_cluster(
         }),
         ..AgentState::default()
     };
-    let template = view.objects.stateful_set.template.clone();
+    let template = view.objects.stateful_set().template.clone();
     for (number, name) in names.iter().enumerate() {
         let server = &mut view.servers[number];
         let mut spec = view.objects.pod_spec_of(name);
@@ -114,7 +114,7 @@ pub fn healthy_cluster(
         patch_pod(&mut view, number, change);
     }
     let objects = &mut view.objects;
-    objects.headless = service(objects.stateful_set.service_name.as_ref().unwrap());
+    objects.headless = service(objects.stateful_set().service_name.as_ref().unwrap());
     (objects.services, objects.budgets) = (Known::Is(services), Known::Is(budgets));
     objects.ingresses = Known::Is(Vec::new());
     objects.roles = Known::Is(Vec::new());
@@ -237,8 +237,8 @@ pub fn enable_acls(view: &mut View) {
 }
 
 pub fn add_env_var(view: &mut View, name: &str, value: &str) {
-    let variables = view.objects.container.env.get_or_insert_default();
-    variables.push(typed(json!({"name": name, "value": value})));
+    let variable = typed(json!({"name": name, "value": value}));
+    view.edit_container(|it| it.env.get_or_insert_default().push(variable));
 }
 
 /// Adds a PVC to the Pod of server 0. `metadata` is the PVC's metadata, except for the name.
@@ -252,8 +252,8 @@ pub fn add_claim(view: &mut View, mut metadata: Value) {
 }
 
 pub fn set_args(view: &mut View, args: &[&str]) {
-    (view.objects.container.command, view.objects.container.args) =
-        (None, Some(args.iter().map(ToString::to_string).collect()));
+    let args = args.iter().map(ToString::to_string).collect();
+    view.edit_container(|it| (it.command, it.args) = (None, Some(args)));
 }
 
 /// Returns a Kubernetes Event that has only a message.
@@ -281,12 +281,12 @@ pub fn add_consul_secure(view: &mut View) {
     view.objects.consul_secure_pod = Some(typed(ready));
     let secret = json!({"secret": {"name": "consul-gossip"}});
     let volume = json!({"name": "config", "projected": {"sources": [secret]}});
-    view.objects.pod_spec.volumes.as_mut().unwrap()[0] = typed(volume);
+    view.edit_pod_spec(|it| it.volumes.as_mut().unwrap()[0] = typed(volume));
 }
 
 /// Sets the CPU limit of server 1.
 pub fn set_cpu_limit(view: &mut View, limit: &str) {
-    let mut container = view.objects.container.clone();
+    let mut container = view.objects.container().clone();
     container.resources = typed(json!({"limits": {"cpu": limit}}));
     patch_pod(view, 1, json!({"spec": {"containers": [container]}}));
 }
@@ -319,16 +319,17 @@ pub fn set_container_state(view: &mut View, state: Value, last_state: Value) {
 }
 
 pub fn set_liveness_command(view: &mut View, command: &[&str]) {
-    merge(
-        view.objects.container.liveness_probe.as_mut().unwrap(),
-        &json!({"exec": {"command": command}}),
-    );
+    view.edit_container(|it| {
+        merge(
+            it.liveness_probe.as_mut().unwrap(),
+            &json!({"exec": {"command": command}}),
+        )
+    });
 }
 
 pub fn set_pvc_retention(view: &mut View, policy: &str) {
-    view.objects
-        .stateful_set
-        .persistent_volume_claim_retention_policy = Some(typed(json!({ "whenScaled": policy })));
+    let policy = Some(typed(json!({ "whenScaled": policy })));
+    view.edit_spec(|it| it.persistent_volume_claim_retention_policy = policy);
 }
 
 /// Makes server 1 unschedulable, and binds its volume to `node`. The volume of server 0 is bound to

@@ -15,7 +15,7 @@ use kube::ResourceExt;
 /// manifest discovers servers outside its own namespace.
 pub fn foreign_servers(view: &View) -> Option<Finding> {
     let objects = &view.objects;
-    let service = objects.stateful_set.service_name.as_deref();
+    let service = objects.stateful_set().service_name.as_deref();
     if !stays_in_namespace(&objects.agent(), &view.kubectl.namespace, service) {
         return None;
     }

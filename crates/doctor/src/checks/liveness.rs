@@ -17,8 +17,8 @@ const DEFAULT_FAILURE_THRESHOLD: i32 = 3;
 pub fn probe_kills_servers(view: &View) -> Option<Finding> {
     // A probe that needs a leader fails during every outage, so its failure is a symptom. It counts
     // as the cause only if ACLs deny the probe.
-    let needs_leader = needs_leader(&view.objects.container.liveness_probe);
-    let liveness = view.objects.container.liveness_probe.as_ref()?;
+    let needs_leader = needs_leader(&view.objects.container().liveness_probe);
+    let liveness = view.objects.container().liveness_probe.as_ref()?;
     let threshold = liveness
         .failure_threshold
         .unwrap_or(DEFAULT_FAILURE_THRESHOLD);
@@ -53,7 +53,7 @@ pub fn probe_kills_servers(view: &View) -> Option<Finding> {
         })?;
     let port = view.servers.first()?.settings.server_port;
     let probe = json!({"exec": null, "httpGet": null, "tcpSocket": {"port": port}});
-    let mut container = json!({"name": view.objects.container.name, "livenessProbe": probe});
+    let mut container = json!({"name": view.objects.container().name, "livenessProbe": probe});
     let mut fix = String::new();
     if LogPattern::Denied.matches(message) {
         fix = format!(

@@ -85,7 +85,7 @@ pub fn clients_gossip_key(view: &View) -> Option<Finding> {
             continue;
         };
         let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
-        if mounts_gossip_secret(&view.objects.pod_spec) && namespace != view.kubectl.namespace {
+        if mounts_gossip_secret(view.objects.pod_spec()) && namespace != view.kubectl.namespace {
             copy_secret_commands.insert(commands::copy_secret(view, GOSSIP_SECRET, &namespace));
         }
         objects.push(format!("pod/{name}"));
@@ -138,7 +138,7 @@ fn clients_with_wrong_key(view: &View) -> BTreeSet<IpAddr> {
 /// at all.
 fn has_no_secret(view: &View, client: &Pod) -> bool {
     let spec = json!(client.spec).to_string();
-    mounts_gossip_secret(&view.objects.pod_spec) && !spec.contains("\"secret")
+    mounts_gossip_secret(view.objects.pod_spec()) && !spec.contains("\"secret")
 }
 
 /// Returns the Pod that has `address` and runs a Consul agent.
@@ -157,7 +157,7 @@ pub fn token_unknown(view: &View) -> Option<Finding> {
         return None;
     }
     let line = repeated_log_line(view, |line| LogPattern::TokenUnknown.matches(line))?;
-    let mut variables = view.objects.container.env.iter().flatten();
+    let mut variables = view.objects.container().env.iter().flatten();
     let has_token_file = variables.any(|variable| variable.name == "CONSUL_HTTP_TOKEN_FILE");
     let fix = if view.objects.consul_secure_pod.is_some() {
         let restart = commands::rollout(view, "restart");

@@ -69,9 +69,9 @@ pub fn updates_paused(view: &View) -> Option<Finding> {
 /// whether that is an error or a warning.
 pub fn ordered_start(view: &View) -> Option<Finding> {
     let is_parallel =
-        view.objects.stateful_set.pod_management_policy.as_deref() == Some("Parallel");
+        view.objects.stateful_set().pod_management_policy.as_deref() == Some("Parallel");
     if is_parallel
-        || !needs_leader(&view.objects.container.readiness_probe)
+        || !needs_leader(&view.objects.container().readiness_probe)
         || !has_multiple_servers(view)
     {
         return None;
@@ -93,10 +93,10 @@ pub fn readiness_probe(view: &View) -> Option<Finding> {
     if view.rollout.is_on_delete {
         return None;
     }
-    let checks_voter = checks::checks_voter(&view.objects.container.readiness_probe);
+    let checks_voter = checks::checks_voter(&view.objects.container().readiness_probe);
     let has_min_ready_delay = view
         .objects
-        .stateful_set
+        .stateful_set()
         .min_ready_seconds
         .unwrap_or_default()
         >= MIN_READY_SECONDS;
@@ -121,7 +121,7 @@ pub fn readiness_probe(view: &View) -> Option<Finding> {
 }
 
 pub fn update_strategy(view: &View) -> Option<Finding> {
-    let mistake = checks::update_strategy(&view.objects.stateful_set, view.servers.len())?;
+    let mistake = checks::update_strategy(view.objects.stateful_set(), view.servers.len())?;
     let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 1}});
     let change = json!({"spec": {"updateStrategy": strategy}});
     Some(Finding::for_stateful_set(
@@ -149,7 +149,7 @@ pub fn probe_port(view: &View) -> Option<Finding> {
 
 pub fn liveness_probe(view: &View) -> Option<Finding> {
     let fix = commands::patch_container(view, "livenessProbe", &json!(null));
-    checks::liveness_probe(&view.objects.container, cluster_size(view))
+    checks::liveness_probe(view.objects.container(), cluster_size(view))
         .map(|_| Finding::for_stateful_set(view, "", fix))
 }
 
@@ -160,7 +160,7 @@ pub fn cpu_limit(view: &View) -> Option<Finding> {
         .iter()
         .filter_map(|server| server.pod.as_ref()?.spec.as_ref())
         .flat_map(|pod| &pod.containers);
-    let mut consul = containers.filter(|container| container.name == view.objects.container.name);
+    let mut consul = containers.filter(|container| container.name == view.objects.container().name);
     consul.find_map(|container| checks::cpu_limit(container, cluster_size(view)))?;
     let patch = commands::patch_container(view, "resources", &json!({"limits": {"cpu": "2"}}));
     let fix = commands::helm_fix_or(view, "server.resources.limits.cpu: null", patch);
@@ -173,7 +173,7 @@ pub fn host_network_dns(view: &View) -> Option<Finding> {
         view,
         &json!({"spec": {"dnsPolicy": "ClusterFirstWithHostNet"}}),
     );
-    checks::host_network_dns(&view.objects.pod_spec)
+    checks::host_network_dns(view.objects.pod_spec())
         .map(|_| Finding::for_stateful_set(view, "", fix))
 }
 
@@ -202,7 +202,7 @@ pub fn even_servers(view: &View) -> Option<Finding> {
 /// Finds servers that have a PVC but write their data elsewhere, so that the data only appears to
 /// be persistent.
 pub fn data_outside_volume(view: &View) -> Option<Finding> {
-    let mistake = checks::data_outside_volume(&view.objects.agent(), &view.objects.stateful_set)?;
+    let mistake = checks::data_outside_volume(&view.objects.agent(), view.objects.stateful_set())?;
     let fix = format!(
         "{}. With the Helm chart of convene, remove data_dir from extraConfig and extraArgs",
         mistake.fix
@@ -215,7 +215,7 @@ pub fn data_not_persistent(view: &View) -> Option<Finding> {
     if agent.is_dev() {
         return Some(in_memory_finding(view));
     }
-    let Some(mistake) = checks::data_not_persistent(&agent, &view.objects.stateful_set) else {
+    let Some(mistake) = checks::data_not_persistent(&agent, view.objects.stateful_set()) else {
         return pods_without_volume(view);
     };
     Some(Finding::for_stateful_set(
@@ -241,7 +241,7 @@ fn in_memory_finding(view: &View) -> Finding {
     let join = format!(
         "-retry-join={}",
         view.objects
-            .stateful_set
+            .stateful_set()
             .service_name
             .as_ref()
             .unwrap_or(&view.name)
@@ -260,7 +260,7 @@ fn in_memory_finding(view: &View) -> Finding {
 }
 
 pub fn claims_deleted(view: &View) -> Option<Finding> {
-    checks::claims_deleted(&view.objects.stateful_set)?;
+    checks::claims_deleted(view.objects.stateful_set())?;
     let patch = commands::retain_claims(view);
     Some(Finding::for_stateful_set(
         view,
@@ -280,7 +280,7 @@ fn selector_of(budget: &PodDisruptionBudget) -> Option<&LabelSelector> {
 /// Returns the budgets of the server that has the most.
 fn matching_budgets(view: &View) -> Option<Vec<&PodDisruptionBudget>> {
     let budgets = view.objects.budgets.get()?;
-    let stateful_set = &view.objects.stateful_set;
+    let stateful_set = view.objects.stateful_set();
     let budgets_of = |pod: &str| {
         budgets
             .iter()
@@ -348,7 +348,7 @@ pub fn disruption_budget(view: &View) -> Option<Finding> {
         ));
     }
     let Some(budget) = matching_budgets.first() else {
-        let selector = only_stateful_pods(view.objects.stateful_set.selector.clone());
+        let selector = only_stateful_pods(view.objects.stateful_set().selector.clone());
         let selector = Selector::try_from(selector).ok()?;
         let create = commands::create_budget(view, &selector.to_string());
         let fix = commands::helm_fix_or(

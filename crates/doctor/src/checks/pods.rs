@@ -179,7 +179,7 @@ fn too_few_nodes_fix(view: &View) -> String {
                 server that Consul needs"
             .to_owned();
     }
-    if !zones::prefers_spread(&view.objects.pod_spec, zones::HOSTNAME_LABEL) {
+    if !zones::prefers_spread(view.objects.pod_spec(), zones::HOSTNAME_LABEL) {
         return "add a node, or reduce the number of replicas. To let servers share a node: first \
             reduce the replicas until no Pod is pending, then remove the required podAntiAffinity \
             or apply deploy/components/one-node, and then increase the replicas again"
@@ -300,7 +300,7 @@ fn why_waiting(
         .unwrap_or_default();
     let log = match &server.init {
         Some(init) if init.name == container.name => init.log.as_slice(),
-        _ if container.name == view.objects.container.name => server.log.items_or_empty(),
+        _ if container.name == view.objects.container().name => server.log.items_or_empty(),
         _ => &[],
     };
     let log = log.iter().map(|line| line.text.as_str());
@@ -417,7 +417,7 @@ pub fn same_node(view: &View) -> Option<Finding> {
         return None;
     }
     let (node, servers) = zones::single_point_of_failure(view, |server| server.node.as_ref())?;
-    let fix = if zones::spreads(&view.objects.pod_spec, zones::HOSTNAME_LABEL) {
+    let fix = if zones::spreads(view.objects.pod_spec(), zones::HOSTNAME_LABEL) {
         move_server_command(view, &servers)
     } else {
         commands::patch_template(
@@ -440,10 +440,10 @@ pub fn same_node(view: &View) -> Option<Finding> {
 /// Returns a preferred anti-affinity rule that spreads the servers across nodes. It never blocks
 /// scheduling and, unlike a topology spread constraint, keeps Kubernetes' default zone spreading.
 fn preferred_anti_affinity(view: &View) -> Value {
-    let affinity = view.objects.pod_spec.affinity.clone().unwrap_or_default();
+    let affinity = view.objects.pod_spec().affinity.clone().unwrap_or_default();
     let rules = affinity.pod_anti_affinity.unwrap_or_default();
     let term = json!({
-        "topologyKey": zones::HOSTNAME_LABEL, "labelSelector": view.objects.stateful_set.selector,
+        "topologyKey": zones::HOSTNAME_LABEL, "labelSelector": view.objects.stateful_set().selector,
     });
     // A patch replaces the whole list, so include the existing rules.
     let mut preferred = rules

@@ -80,7 +80,7 @@ fn allow_servers_command(view: &View, policy: &NetworkPolicy) -> String {
             .get(direction)
             .and_then(|rules| rules.as_array().cloned());
         let mut rules = rules.unwrap_or_default();
-        rules.push(json!({peers: [{"podSelector": view.objects.stateful_set.selector}]}));
+        rules.push(json!({peers: [{"podSelector": view.objects.stateful_set().selector}]}));
         change.insert(direction.to_owned(), rules.into());
     }
     commands::patch(

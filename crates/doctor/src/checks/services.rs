@@ -22,7 +22,7 @@ pub fn headless_service(view: &View) -> Option<Finding> {
     let (agent, services) = (objects.agent(), objects.services.items_or_empty());
     let discovery = setup::required_dns_service(view)?;
     let name = &discovery.name;
-    let service = if objects.stateful_set.service_name.as_ref() == Some(name) {
+    let service = if objects.stateful_set().service_name.as_ref() == Some(name) {
         objects.headless.get()?.as_ref()
     } else {
         services.iter().find(|service| service.name_any() == *name)
@@ -110,7 +110,7 @@ pub fn moved_port(view: &View) -> Option<Finding> {
     let (server, _) = view.agents().next()?;
     let overridden_ports = &server.settings.overridden_ports;
     // Skip Pods with a sidecar, which may be a proxy that listens on the default port.
-    if running_containers(&view.objects.pod_spec).count() > 1 {
+    if running_containers(view.objects.pod_spec()).count() > 1 {
         return None;
     }
     view.objects
@@ -208,7 +208,7 @@ pub fn service_not_advertised(view: &View) -> Option<Finding> {
 fn add_convene_advice(view: &View) -> String {
     // Older versions of HashiCorp's chart bypass the image's entrypoint, which is what starts
     // convene.
-    let is_old_chart = joined_command(&view.objects.container).contains("exec /bin/consul agent");
+    let is_old_chart = joined_command(view.objects.container()).contains("exec /bin/consul agent");
     let upgrade = if is_old_chart {
         ". First upgrade the chart to 0.33.0 or newer"
     } else {
@@ -343,10 +343,12 @@ pub(super) mod tests {
     }
 
     fn set_pre_stop_hook(view: &mut View, command: &str) {
-        merge(
-            &mut view.objects.container,
-            &json!({"lifecycle": {"preStop": {"exec": {"command": ["sh", "-c", command]}}}}),
-        );
+        view.edit_container(|it| {
+            merge(
+                it,
+                &json!({"lifecycle": {"preStop": {"exec": {"command": ["sh", "-c", command]}}}}),
+            )
+        });
     }
 
     /// Makes server 2 advertise the ClusterIP of a Service that routes only to ready Pods.
@@ -419,7 +421,7 @@ pub(super) mod tests {
 
     fn remove_convene(view: &mut View) {
         let plain = json!({"command": ["consul"], "args": ["agent", "-server"], "env": null});
-        merge(&mut view.objects.container, &plain);
+        view.edit_container(|it| merge(it, &plain));
         for server in &mut view.servers {
             server.service = Known::Is(None);
         }

@@ -31,7 +31,7 @@ pub fn convene_handles_shutdown(agent: &Agent) -> bool {
 /// Returns the names of the `CONSUL_` environment variables that `envFrom` may have set, as read
 /// from a running container. `None` if they are unknown.
 fn env_from_variable_names(view: &View) -> Option<&[String]> {
-    if view.objects.container.env_from.iter().flatten().count() == 0 {
+    if view.objects.container().env_from.iter().flatten().count() == 0 {
         return Some(&[]);
     }
     let disk = view.servers.iter().find_map(|server| server.disk.get())?;
@@ -69,7 +69,7 @@ pub fn has_stable_addresses(view: &View) -> bool {
 pub fn required_dns_service(view: &View) -> Option<DiscoveryService> {
     let objects = &view.objects;
     let (agent, services) = (objects.agent(), objects.services.items_or_empty());
-    let service = DiscoveryService::find(&agent, &view.name, &objects.stateful_set, services)?;
+    let service = DiscoveryService::find(&agent, &view.name, objects.stateful_set(), services)?;
     let uses_api = checks::discovers_by_api(&agent) && may_have_role(view);
     let needs_dns = !uses_api || checks::may_wait_for_dns(&agent, &service.name);
     (needs_dns && view.servers.len() > 1).then_some(service)
@@ -104,7 +104,7 @@ pub fn bootstrap_forced(view: &View) -> Option<Finding> {
 /// cannot read its own Pod.
 pub fn grace_period(view: &View) -> Option<Finding> {
     let objects = &view.objects;
-    let actual_secs = u64::try_from(objects.pod_spec.termination_grace_period_seconds?).ok()?;
+    let actual_secs = u64::try_from(objects.pod_spec().termination_grace_period_seconds?).ok()?;
     let agent = objects.agent();
     let assumed_secs = assumed_grace_period(&agent)?;
     let is_short = actual_secs < assumed_secs.min(DEFAULT_GRACE_PERIOD_S);
@@ -209,7 +209,7 @@ fn mount_token_commands(view: &View) -> String {
     let mut spec = Map::new();
     spec.insert(
         "containers".into(),
-        token_patch_for(&view.objects.container),
+        token_patch_for(view.objects.container()),
     );
     if let Some(init) = view.objects.convene_init() {
         spec.insert("initContainers".into(), token_patch_for(init));

@@ -17,7 +17,11 @@ pub(super) fn missing_for_claim(view: &View, server: &Server) -> Option<(String,
     let objects = &view.objects;
     let claim = objects.claim_without_class(&server.name)?;
     let name = claim.name_any();
-    let mut templates = objects.stateful_set.volume_claim_templates.iter().flatten();
+    let mut templates = objects
+        .stateful_set()
+        .volume_claim_templates
+        .iter()
+        .flatten();
     let template = templates.find(|it| format!("{}-{}", it.name_any(), server.name) == name)?;
     let has_class = match storage_class(template) {
         Some(class) => !class.is_empty() && !objects.lacks_storage_class(class),
@@ -48,7 +52,11 @@ fn is_blank(claim: &PersistentVolumeClaim) -> bool {
 pub(super) fn missing_for_template(view: &View) -> Option<(String, String)> {
     let objects = &view.objects;
     let classes = objects.storage_classes.get()?;
-    let templates = objects.stateful_set.volume_claim_templates.iter().flatten();
+    let templates = objects
+        .stateful_set()
+        .volume_claim_templates
+        .iter()
+        .flatten();
     let missing = templates.map(storage_class).find(|class| match class {
         Some(name) => objects.lacks_storage_class(name),
         None => !has_default_class(objects),
@@ -127,15 +135,10 @@ mod tests {
             objects.claims = Known::Is(vec![typed(claim)]);
             let class = json!({"metadata": {"name": "fast"}, "provisioner": "a"});
             objects.storage_classes = Known::Is(vec![typed(class)]);
-            let template = &mut objects
-                .stateful_set
-                .volume_claim_templates
-                .as_mut()
-                .unwrap()[0];
-            merge(
-                template,
-                &json!({"spec": {"storageClassName": template_class}}),
-            );
+            let change = json!({"spec": {"storageClassName": template_class}});
+            view.edit_spec(|it| {
+                merge(&mut it.volume_claim_templates.as_mut().unwrap()[0], &change)
+            });
 
             let (_, finding) = findings(&view).remove(0);
             assert_eq!(

@@ -244,7 +244,8 @@ fn fixes_for_hashicorps_chart_use_helm_values() {
         assert!(fix(reason).contains(expected), "{}", fix(reason));
     }
     let mut old_chart = hashicorp_chart_cluster();
-    old_chart.objects.container.command = Some(vec!["exec /bin/consul agent -server".to_owned()]);
+    old_chart
+        .edit_container(|it| it.command = Some(vec!["exec /bin/consul agent -server".to_owned()]));
     assert!(advises(&old_chart, "0.33.0"));
 }
 
@@ -287,7 +288,7 @@ fn no_findings_if_only_pods_and_services_are_readable() {
     let mut view = example_cluster(3);
     make_all_unreachable(&mut view);
     (view.objects.services, view.objects.budgets, view.has_marker) = Default::default();
-    view.objects.container.readiness_probe = None;
+    view.edit_container(|it| it.readiness_probe = None);
     assert_eq!(reported_checks(&view), [""; 0]);
 }
 
@@ -296,13 +297,14 @@ fn wiping_a_server_deletes_only_its_data_pvc() {
     let deleted_pvc = |command: &str, data_mount_path: &str| {
         let mut view = example_cluster(3);
         set_args(&mut view, &[command]);
-        let stateful_set = &mut view.objects.stateful_set;
         // Add a PVC for the `config` volume, which is the container's first mount.
-        let claims = stateful_set.volume_claim_templates.as_mut().unwrap();
-        claims.push(typed(json!({"metadata": {"name": "config"}})));
-        let mounts = view.objects.container.volume_mounts.as_mut().unwrap();
-        let mount = mounts.iter_mut().find(|mount| mount.name == "data");
-        mount.unwrap().mount_path = data_mount_path.to_owned();
+        let claim = typed(json!({"metadata": {"name": "config"}}));
+        view.edit_spec(|it| it.volume_claim_templates.as_mut().unwrap().push(claim));
+        view.edit_container(|it| {
+            let mut mounts = it.volume_mounts.iter_mut().flatten();
+            let mount = mounts.find(|mount| mount.name == "data");
+            mount.unwrap().mount_path = data_mount_path.to_owned();
+        });
         let command = commands::wipe_server(&view, "consul-server-2");
         let claim = command.split(' ').find(|word| word.starts_with("pvc/"));
         claim.map(str::to_owned)

@@ -64,8 +64,7 @@ mod tests {
         enable_acls(&mut view);
         let secret = json!({"name": "convene-token", "key": "token", "optional": true});
         let variable = json!({"name": "CONSUL_HTTP_TOKEN", "valueFrom": {"secretKeyRef": secret}});
-        let variables = view.objects.container.env.get_or_insert_default();
-        variables.push(typed(variable));
+        view.edit_container(|it| it.env.get_or_insert_default().push(typed(variable)));
         set_diagnosis(&mut view, reason);
         view
     }

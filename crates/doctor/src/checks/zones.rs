@@ -83,11 +83,11 @@ pub fn same_zone(view: &View) -> Option<Finding> {
         return None;
     }
     let (zone, servers) = single_point_of_failure(view, |server| server.zone.as_ref())?;
-    let rule = constraint(&view.objects.stateful_set.selector);
+    let rule = constraint(&view.objects.stateful_set().selector);
     let move_advice = "# a volume cannot move between zones. While all servers are healthy, \
                        replace the volume of one server in this zone: \
                        docs/runbook.md#a-disk-or-node-is-permanently-lost";
-    let fix = if spreads(&view.objects.pod_spec, ZONE) {
+    let fix = if spreads(view.objects.pod_spec(), ZONE) {
         move_advice.to_owned()
     } else {
         let patch = commands::patch_template(
@@ -111,7 +111,7 @@ pub fn same_zone(view: &View) -> Option<Finding> {
 /// other workloads.
 fn is_eligible_node(view: &View, node: &Node) -> bool {
     let spec = node.spec.clone().unwrap_or_default();
-    let selector = view.objects.pod_spec.node_selector.iter().flatten();
+    let selector = view.objects.pod_spec().node_selector.iter().flatten();
     spec.taints
         .iter()
         .flatten()

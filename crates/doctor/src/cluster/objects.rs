@@ -2,16 +2,14 @@
 //! from their manifest.
 
 use super::known::Known;
+use super::manifest::Manifest;
 use convene_consul::config::DEFAULT_DATA_DIR;
 use convene_kubernetes::LogLine;
 use convene_kubernetes::ownership::MarkerOwnership;
 use convene_pod::checks::data_in_image_volume;
 use convene_pod::discovery::{Labels, pod_labels};
 use convene_pod::volumes::claim_template_names;
-use convene_pod::{
-    Agent, DataVolumes, Image, MountedVolume, agent_container, arguments, init_container,
-    running_containers,
-};
+use convene_pod::{Agent, DataVolumes, MountedVolume, init_container, running_containers};
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::batch::v1::CronJob;
 use k8s_openapi::api::core::v1::{
@@ -27,22 +25,12 @@ use kube::ResourceExt;
 use serde_json::{Value, json};
 use std::path::Path;
 
-/// The arguments that Consul's image uses if the manifest has none.
-const DEFAULT_ARGS: [&str; 4] = ["agent", "-dev", "-client", "0.0.0.0"];
-
 /// The servers' StatefulSet, and the related objects that checks and commands need.
 #[derive(Debug, Clone, Default)]
 pub struct Objects {
-    /// The StatefulSet's metadata. `stateful_set`, `pod_spec` and `container` are parts of the
-    /// StatefulSet too.
+    /// The StatefulSet's metadata.
     pub metadata: ObjectMeta,
-    pub stateful_set: StatefulSetSpec,
-    /// `stateful_set` with the fields that are newer than its type. Whatever is written back to
-    /// Kubernetes must be copied from here.
-    pub spec_json: Value,
-    pub pod_spec: PodSpec,
-    /// The container that runs the agent.
-    pub container: Container,
+    pub manifest: Manifest,
     /// The data directory of a running or waiting server. `None` if none could be inspected.
     pub data_dir: Option<String>,
     /// The StatefulSet's warning Events, oldest first.
@@ -82,24 +70,23 @@ pub struct Objects {
 impl Objects {
     /// Fills in the fields that can be derived from the StatefulSet alone.
     pub fn of(object: StatefulSet) -> Self {
-        let mut stateful_set = object.spec.unwrap_or_default();
-        stateful_set.service_name.take_if(|name| name.is_empty());
-        let pod_spec = stateful_set.template.spec.clone().unwrap_or_default();
-        let claims = claim_template_names(&stateful_set);
-        let mut container = agent_container(&pod_spec, &claims)
-            .cloned()
-            .unwrap_or_default();
-        if arguments(&container).is_empty() && Image::of(&container).is_official() {
-            container.args = Some(DEFAULT_ARGS.map(str::to_owned).to_vec());
-        }
         Self {
             metadata: object.metadata,
-            spec_json: json!(stateful_set),
-            stateful_set,
-            pod_spec,
-            container,
+            manifest: Manifest::of(object.spec.unwrap_or_default()),
             ..Self::default()
         }
+    }
+
+    pub fn stateful_set(&self) -> &StatefulSetSpec {
+        self.manifest.spec()
+    }
+
+    pub fn pod_spec(&self) -> &PodSpec {
+        self.manifest.pod_spec()
+    }
+
+    pub fn container(&self) -> &Container {
+        self.manifest.container()
     }
 
     /// Returns the value of the StatefulSet's label with this name, or else of its annotation.
@@ -131,12 +118,12 @@ impl Objects {
     }
 
     pub fn pod_labels(&self) -> Labels {
-        pod_labels(&self.stateful_set)
+        pod_labels(self.stateful_set())
     }
 
     /// The label selector of the server Pods, in `kubectl` syntax.
     pub fn selector(&self) -> String {
-        let labels = self.stateful_set.selector.match_labels.iter().flatten();
+        let labels = self.stateful_set().selector.match_labels.iter().flatten();
         labels
             .map(|(key, value)| format!("{key}={value}"))
             .collect::<Vec<_>>()
@@ -145,12 +132,12 @@ impl Objects {
 
     /// Returns the names of the StatefulSet's `volumeClaimTemplates`.
     pub fn claim_templates(&self) -> impl Iterator<Item = String> {
-        claim_template_names(&self.stateful_set).into_iter()
+        claim_template_names(self.stateful_set()).into_iter()
     }
 
     /// Returns the agent as the manifest shows it, with the data directory of a running agent.
     pub fn agent(&self) -> Agent<'_> {
-        let mut agent = Agent::read(&self.pod_spec, &self.container, &[]);
+        let mut agent = Agent::read(self.pod_spec(), self.container(), &[]);
         agent.data_dir = self.data_dir.clone().or(agent.data_dir);
         agent
     }
@@ -159,7 +146,7 @@ impl Objects {
     /// rollout.
     pub fn pod_agent<'a>(&self, pod: &'a Pod) -> Option<Agent<'a>> {
         let spec = pod.spec.as_ref()?;
-        let container = running_containers(spec).find(|it| it.name == self.container.name)?;
+        let container = running_containers(spec).find(|it| it.name == self.container().name)?;
         Some(Agent::read(spec, container, &[]))
     }
 
@@ -171,14 +158,14 @@ impl Objects {
 
     /// Returns the init container that runs `convene init`.
     pub fn convene_init(&self) -> Option<&Container> {
-        init_container(&self.pod_spec)
+        init_container(self.pod_spec())
     }
 
     /// Returns the Pod spec that the StatefulSet controller would create for a server.
     pub fn pod_spec_of(&self, server: &str) -> PodSpec {
-        let mut spec = self.pod_spec.clone();
+        let mut spec = self.pod_spec().clone();
         spec.hostname = Some(server.to_owned());
-        spec.subdomain.clone_from(&self.stateful_set.service_name);
+        spec.subdomain.clone_from(&self.stateful_set().service_name);
         let volumes = spec.volumes.get_or_insert_default();
         for name in self.claim_templates() {
             volumes.retain(|volume| volume.name != name);
@@ -196,7 +183,7 @@ impl Objects {
 
     /// Like [`Self::pod_spec_of`], but keeps the fields that [`PodSpec`] lacks.
     pub fn pod_spec_json_of(&self, server: &str) -> Value {
-        let spec = self.spec_json.pointer("/template/spec");
+        let spec = self.manifest.json().pointer("/template/spec");
         let mut spec = spec.and_then(Value::as_object).cloned().unwrap_or_default();
         let volumes = spec.get("volumes").and_then(Value::as_array);
         let mut volumes = volumes.cloned().unwrap_or_default();
@@ -207,19 +194,19 @@ impl Objects {
         }
         spec.insert("volumes".into(), Value::Array(volumes));
         spec.insert("hostname".into(), json!(server));
-        spec.insert("subdomain".into(), json!(self.stateful_set.service_name));
+        spec.insert("subdomain".into(), json!(self.stateful_set().service_name));
         Value::Object(spec)
     }
 
     /// Returns the volumes of the template that hold the data.
     pub fn data_volumes(&self) -> DataVolumes<'_> {
-        DataVolumes::of(&self.agent(), &self.stateful_set)
+        DataVolumes::of(&self.agent(), self.stateful_set())
     }
 
     /// Returns the volumes that hold the data in a server's Pod.
     pub fn data_volumes_of<'a>(&'a self, pod: &'a PodSpec) -> DataVolumes<'a> {
         let data_dir = self.agent().data_dir;
-        DataVolumes::of_pod(pod, &self.container, data_dir.as_deref().map(Path::new))
+        DataVolumes::of_pod(pod, self.container(), data_dir.as_deref().map(Path::new))
     }
 
     /// Returns the data directory for use in a command. If that directory is unknown, falls back

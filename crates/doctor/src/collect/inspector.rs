@@ -69,7 +69,7 @@ impl Inspector {
         objects: &Objects,
         mut session: PodSession,
     ) -> PodSession {
-        let (pod, container) = (server.name.clone(), &objects.container);
+        let (pod, container) = (server.name.clone(), objects.container());
         let is_running = server.state == PodState::Running
             || server.started.is_some() && server.state != PodState::NodeUnreachable;
         if is_running {

@@ -39,7 +39,7 @@ pub fn view_of(object: StatefulSet) -> View {
     let (name, ordinals) = (object.name_any(), ordinals(&object));
     let status = object.status.clone().unwrap_or_default();
     let objects = Objects::of(object);
-    let strategy = objects.stateful_set.update_strategy.clone();
+    let strategy = objects.stateful_set().update_strategy.clone();
     let strategy = strategy.unwrap_or_default();
     let has_claim_templates = objects.claim_templates().next().is_some();
     View {
@@ -88,7 +88,7 @@ pub async fn read(kube: &Kube, mut view: View) -> Result<View, Error> {
         kube.get::<ConfigMap>(&marker),
         kube.list::<Pod>(SECURE_SELECTOR, ""),
         events(kube, &warnings_selector),
-        kube.get(objects.stateful_set.service_name.as_ref().unwrap_or(name)),
+        kube.get(objects.stateful_set().service_name.as_ref().unwrap_or(name)),
         kube.list("", ""),
         kube.list_all_namespaces(Some),
     );
@@ -141,7 +141,7 @@ pub async fn read(kube: &Kube, mut view: View) -> Result<View, Error> {
     try_join_all(servers.map(|server| read_server(kube, server, &view.objects, view.now))).await?;
     if let Some(rescue) = &view.rescue_record {
         for server in &mut view.servers {
-            pod::attribute_exit_to_rescue(server, &view.objects.container.name, rescue.at);
+            pod::attribute_exit_to_rescue(server, &view.objects.container().name, rescue.at);
         }
     }
     Ok(view)
@@ -201,7 +201,7 @@ async fn read_server(
     }
     pod::read(
         server,
-        &objects.container.name,
+        &objects.container().name,
         node.and_then(Result::ok).as_ref(),
         now,
     );

@@ -1,7 +1,7 @@
 //! Reads a StatefulSet without losing the fields that are newer than the `k8s_openapi` types.
 
 use super::view_of;
-use crate::cluster::View;
+use crate::cluster::{Manifest, View};
 use convene_kubernetes::{Error, Kube};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::{Metadata, NamespaceResourceScope, Resource};
@@ -15,7 +15,7 @@ pub async fn fetch_view(kube: &Kube, name: &str) -> Result<Option<View>, Error> 
         return Ok(None);
     };
     let mut view = view_of(fetched.object);
-    view.objects.spec_json = fetched.spec_json;
+    view.objects.manifest = fetched.manifest;
     Ok(Some(view))
 }
 
@@ -24,7 +24,7 @@ struct FetchedStatefulSet {
     #[serde(flatten)]
     object: StatefulSet,
     #[serde(skip)]
-    spec_json: Value,
+    manifest: Manifest,
 }
 
 impl<'de> Deserialize<'de> for FetchedStatefulSet {
@@ -33,7 +33,8 @@ impl<'de> Deserialize<'de> for FetchedStatefulSet {
         Ok(Self {
             // `from_value` would add a second parser for the whole type to the binary.
             object: serde_json::from_str(&json.to_string()).map_err(de::Error::custom)?,
-            spec_json: json.get("spec").cloned().unwrap_or_default(),
+            manifest: Manifest::parse(json.get("spec").cloned().unwrap_or_default())
+                .map_err(de::Error::custom)?,
         })
     }
 }

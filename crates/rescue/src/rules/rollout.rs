@@ -155,7 +155,10 @@ pub fn correct_bootstrap_expect(situation: &Situation) -> RuleResult {
 /// Returns the Pod template with `bootstrap_expect` changed from 1 to the replica count. `None` if
 /// the template has no such setting.
 pub fn template_with_corrected_expect(view: &View) -> Option<Value> {
-    replace_expect_of_one(view.objects.spec_json.get("template")?, view.servers.len())
+    replace_expect_of_one(
+        view.objects.manifest.json().get("template")?,
+        view.servers.len(),
+    )
 }
 
 /// Replaces each `bootstrap_expect` of 1 with `replicas`. Edits the template as JSON text, to find

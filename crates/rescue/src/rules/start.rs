@@ -91,7 +91,7 @@ fn starts_before_disk_is_read(view: &View, action: &Action, server: &Server) -> 
         }
         // With `Parallel`, saving first is pointless: Kubernetes may create the Pod at any moment.
         Action::CreatePod(name) => {
-            let policy = &view.objects.stateful_set.pod_management_policy;
+            let policy = &view.objects.stateful_set().pod_management_policy;
             *name == server.name && policy.as_deref() != Some("Parallel")
         }
         _ => false,

@@ -257,7 +257,9 @@ fn plain_servers_that_have_never_joined_are_sent_to_rescue() {
 
 fn set_never_bootstrapped(view: &mut View, expect: u32) {
     agents(view).for_each(|agent| *agent = AgentState::default());
-    view.objects.container.args = Some(vec![format!("consul agent -bootstrap-expect={expect}")]);
+    view.edit_container(|it| {
+        it.args = Some(vec![format!("consul agent -bootstrap-expect={expect}")])
+    });
 }
 
 /// Makes a server's Pod pending.
@@ -370,7 +372,7 @@ fn inconclusive_write_is_not_a_missing_leader_while_the_servers_agree() {
 /// Makes the servers plain ones at their Pods' addresses.
 fn revert_with_cleanup_off(view: &mut View) {
     set_args(view, &["agent", "-server"]);
-    view.objects.container.env = None;
+    view.edit_container(|it| it.env = None);
     agent(view, 0).cleanup_dead_servers = Some(false);
     for server in &mut view.servers {
         server.service = Known::Is(None);

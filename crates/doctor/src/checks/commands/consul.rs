@@ -139,7 +139,7 @@ pub fn deregister(view: &View, node_name: &str) -> String {
 /// Returns the commands that take a snapshot on a server and download it. They use `-stale`,
 /// because the request would otherwise go to the leader, which may belong to another cluster.
 pub fn save_snapshot(view: &View, server: &str) -> String {
-    let (file, container) = (format!("{server}.snap"), &view.objects.container.name);
+    let (file, container) = (format!("{server}.snap"), &view.objects.container().name);
     format!(
         "{} &&\n{} && gzip -t <{file}",
         exec_consul(

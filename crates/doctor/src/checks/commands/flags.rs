@@ -30,8 +30,8 @@ pub fn replace_flag(view: &View, flag: &str, replacement: &[&str]) -> String {
 
 /// Returns a JSON patch for the StatefulSet, which fails if the flag has moved in the meantime.
 fn flag_patch(view: &View, flag: &str, replacement: &[&str]) -> Option<Value> {
-    let container = &view.objects.container;
-    let mut containers = view.objects.pod_spec.containers.iter().enumerate();
+    let container = view.objects.container();
+    let mut containers = view.objects.pod_spec().containers.iter().enumerate();
     let (index, declared) = containers.find(|(_, other)| other.name == container.name)?;
     let (field, position) = [("args", &container.args), ("command", &container.command)]
         .into_iter()

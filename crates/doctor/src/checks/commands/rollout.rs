@@ -21,7 +21,7 @@ pub fn patch_template(view: &View, change: &Value) -> String {
 pub fn patch_container(view: &View, key: &str, value: &Value) -> String {
     patch_template(
         view,
-        &json!({"spec": {"containers": [{"name": view.objects.container.name, key: value}]}}),
+        &json!({"spec": {"containers": [{"name": view.objects.container().name, key: value}]}}),
     )
 }
 
@@ -95,7 +95,7 @@ pub fn scale(view: &View, replicas: usize) -> String {
     );
     let policy = &view
         .objects
-        .stateful_set
+        .stateful_set()
         .persistent_volume_claim_retention_policy;
     let when_scaled = policy
         .as_ref()

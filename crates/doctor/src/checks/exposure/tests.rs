@@ -25,7 +25,7 @@ fn cluster_with_service(mut spec: Value) -> View {
             .ports_without_certificate = vec![9501];
     }
     let port = json!({"name": "api", "containerPort": 9501});
-    view.objects.container.ports = Some(vec![typed(port)]);
+    view.edit_container(|it| it.ports = Some(vec![typed(port)]));
     if spec["selector"].is_null() {
         spec["selector"] = json!({"app.kubernetes.io/name": "consul"});
     }

@@ -96,7 +96,7 @@ pub const FIXES: &[FixCase] = &[
         |view| {
             let variable =
                 json!({"name": "CONSUL_HTTP_TOKEN_FILE", "value": "/consul/config/token"});
-            view.objects.container.env = Some(vec![typed(variable)]);
+            view.edit_container(|it| it.env = Some(vec![typed(variable)]));
             log(view, UNKNOWN_TOKEN_LINE);
         },
         r#"-secret="$(cat "$file")""#,

@@ -11,27 +11,26 @@ pub const CASES: &[CheckCase] = &[
     ),
     (
         "HostNetworkDns",
-        |view| view.objects.pod_spec.host_network = Some(true),
+        |view| view.edit_pod_spec(|it| it.host_network = Some(true)),
         |view| {
-            merge(
-                &mut view.objects.pod_spec,
-                &json!({"hostNetwork": true, "dnsPolicy": "ClusterFirstWithHostNet"}),
-            )
+            view.edit_pod_spec(|it| {
+                merge(
+                    it,
+                    &json!({"hostNetwork": true, "dnsPolicy": "ClusterFirstWithHostNet"}),
+                )
+            })
         },
     ),
     (
         "OrderedStart",
-        |view| view.objects.stateful_set.pod_management_policy = None,
+        |view| view.edit_spec(|it| it.pod_management_policy = None),
         |view| {
-            view.objects.stateful_set.pod_management_policy = None;
+            view.edit_spec(|it| it.pod_management_policy = None);
             // This path returns 200 even without a leader, so the probe does not need one.
             let probe =
                 json!({"exec": null, "httpGet": {"path": "/v1/status/leader", "port": 8500}});
-            merge(
-                view.objects.container.readiness_probe.as_mut().unwrap(),
-                &probe,
-            );
-            view.objects.stateful_set.min_ready_seconds = Some(30);
+            view.edit_container(|it| merge(it.readiness_probe.as_mut().unwrap(), &probe));
+            view.edit_spec(|it| it.min_ready_seconds = Some(30));
         },
     ),
     (
@@ -102,10 +101,10 @@ pub const CASES: &[CheckCase] = &[
     ),
     (
         "ReadinessProbe",
-        |view| view.objects.container.readiness_probe = None,
+        |view| view.edit_container(|it| it.readiness_probe = None),
         // The cluster marker shows that the servers use convene, which makes a rollout safe.
         |view| {
-            view.objects.container.readiness_probe = None;
+            view.edit_container(|it| it.readiness_probe = None);
             view.has_marker = Some(true);
         },
     ),
@@ -217,35 +216,29 @@ fn set_budget_min_available(view: &mut View, min_available: u32) {
 
 /// Replaces the servers' PersistentVolumeClaims by another volume.
 fn replace_pvc_with(view: &mut View, volume: Value) {
-    view.objects.stateful_set.volume_claim_templates = None;
-    view.objects
-        .pod_spec
-        .volumes
-        .as_mut()
-        .unwrap()
-        .push(typed(volume));
+    view.edit_spec(|it| it.volume_claim_templates = None);
+    view.edit_pod_spec(|it| it.volumes.as_mut().unwrap().push(typed(volume)));
 }
 
 /// Switches to another Consul image, with the data volume mounted at `path`.
 fn use_image(view: &mut View, image: &str, path: &str) {
     set_args(view, &["agent", "-server"]);
-    view.objects.container.image = Some(image.to_owned());
+    view.edit_container(|it| it.image = Some(image.to_owned()));
     let mount = json!({"name": "data", "mountPath": path});
-    view.objects.container.volume_mounts = Some(vec![typed(mount)]);
+    view.edit_container(|it| it.volume_mounts = Some(vec![typed(mount)]));
 }
 
 /// Runs the agent under `convene run`, with an HTTP probe and these environment variables.
 fn use_http_probe(view: &mut View, variables: &Value) {
     let command = ["convene", "run", "--", "consul", "agent", "-server"];
-    merge(
-        &mut view.objects.container,
-        &json!({"command": command, "args": null, "env": variables}),
-    );
+    view.edit_container(|it| {
+        merge(
+            it,
+            &json!({"command": command, "args": null, "env": variables}),
+        )
+    });
     let probe = json!({"exec": null, "httpGet": {"path": "/ready", "port": 8510}});
-    merge(
-        view.objects.container.readiness_probe.as_mut().unwrap(),
-        &probe,
-    );
+    view.edit_container(|it| merge(it.readiness_probe.as_mut().unwrap(), &probe));
 }
 
 /// Simulates a rescue that paused rolling updates, and saved the previous update strategy.
@@ -259,7 +252,7 @@ fn pause_for_rescue(view: &mut View, previous_strategy: &str) {
 
 /// Makes the container start the agent from a script, with these flags.
 fn start_from_script(view: &mut View, flags: &str) {
-    view.objects.container.args = Some(vec![format!("consul agent -server {flags}")]);
+    view.edit_container(|it| it.args = Some(vec![format!("consul agent -server {flags}")]));
 }
 
 #[test]
@@ -268,9 +261,9 @@ fn serving_probe_is_treated_like_ready() {
         let mut view = example_cluster(3);
         use_http_probe(&mut view, &json!([]));
         let probe = json!({"httpGet": {"path": path, "port": 8510}});
-        view.objects.container.readiness_probe = Some(typed(probe.clone()));
-        view.objects.container.liveness_probe = Some(typed(probe));
-        view.objects.stateful_set.pod_management_policy = None;
+        view.edit_container(|it| it.readiness_probe = Some(typed(probe.clone())));
+        view.edit_container(|it| it.liveness_probe = Some(typed(probe)));
+        view.edit_spec(|it| it.pod_management_policy = None);
         view.has_marker = Some(false);
         let check_names = reported_checks(&view);
         for expected in ["OrderedStart", "ProbePort", "LivenessProbe"] {
@@ -305,7 +298,7 @@ fn only_the_official_image_is_known_to_default_to_dev() {
     ] {
         let mut view = example_cluster(3);
         let change = json!({"image": image, "command": null, "args": null});
-        merge(&mut view.objects.container, &change);
+        view.edit_container(|it| merge(it, &change));
         assert_eq!(severities(&view, "DataNotPersistent"), expected, "{image}");
     }
 }
@@ -324,8 +317,8 @@ fn data_outside_the_persistent_volume_is_an_error() {
     ];
     for (flags, expected) in cases {
         let mut view = example_cluster(3);
-        let args = view.objects.container.args.as_mut().unwrap();
-        args.extend(flags.iter().map(ToString::to_string));
+        let args = flags.iter().map(ToString::to_string);
+        view.edit_container(|it| it.args.as_mut().unwrap().extend(args));
         assert_eq!(
             severities(&view, "DataNotPersistent"),
             expected,
@@ -339,10 +332,8 @@ fn data_outside_the_persistent_volume_is_an_error() {
     assert_eq!(severities(&view, "DataNotPersistent"), [Error]);
 
     let mut view = example_cluster(3);
-    let mounts = view.objects.container.volume_mounts.as_mut().unwrap();
-    mounts.push(typed(
-        json!({"name": "tmp", "mountPath": "/consul/data/raft"}),
-    ));
+    let mount = typed(json!({"name": "tmp", "mountPath": "/consul/data/raft"}));
+    view.edit_container(|it| it.volume_mounts.as_mut().unwrap().push(mount));
     assert_eq!(severities(&view, "DataNotPersistent"), [Error]);
 
     // Without a PVC, ephemeral data may be intentional.
@@ -377,11 +368,11 @@ fn volume_of_the_image_hides_a_pvc_above_it() {
 #[test]
 fn single_server_cannot_lose_its_leader_or_peers() {
     let mut view = example_cluster(1);
-    let mut container = view.objects.container.clone();
+    let mut container = view.objects.container().clone();
     container.resources = typed(json!({"limits": {"cpu": "100m"}}));
     patch_pod(&mut view, 0, json!({"spec": {"containers": [container]}}));
     set_liveness_command(&mut view, &["consul", "operator", "raft", "list-peers"]);
-    view.objects.pod_spec.host_network = Some(true);
+    view.edit_pod_spec(|it| it.host_network = Some(true));
     assert_eq!(reported_checks(&view), [""; 0]);
 }
 
@@ -408,7 +399,7 @@ fn servers_may_share_the_only_node() {
 #[test]
 fn readiness_probe_is_irrelevant_without_rollouts() {
     let mut view = example_cluster(3);
-    view.objects.container.readiness_probe = None;
+    view.edit_container(|it| it.readiness_probe = None);
     view.rollout.is_on_delete = true;
     assert_eq!(reported_checks(&view), [""; 0]);
 }
@@ -426,7 +417,7 @@ fn dns_matters_only_if_discovery_or_a_script_depends_on_it() {
         (
             |view| {
                 let wait = json!({"name": "wait", "command": ["nslookup", "consul-server"]});
-                view.objects.pod_spec.init_containers = Some(vec![typed(wait)]);
+                view.edit_pod_spec(|it| it.init_containers = Some(vec![typed(wait)]));
             },
             true,
         ),
@@ -434,7 +425,7 @@ fn dns_matters_only_if_discovery_or_a_script_depends_on_it() {
     for (number, (change, needs_dns)) in cases.into_iter().enumerate() {
         let mut view = example_cluster(3);
         view.has_marker = Some(true);
-        view.objects.pod_spec.host_network = Some(true);
+        view.edit_pod_spec(|it| it.host_network = Some(true));
         patch_service(
             &mut view.objects.headless,
             json!({"spec": {"publishNotReadyAddresses": false}}),
@@ -452,7 +443,7 @@ fn dns_matters_only_if_discovery_or_a_script_depends_on_it() {
 
 fn set_max_unavailable(view: &mut View, count: u32) {
     let strategy = json!({"rollingUpdate": {"maxUnavailable": count}});
-    view.objects.stateful_set.update_strategy = Some(typed(strategy));
+    view.edit_spec(|it| it.update_strategy = Some(typed(strategy)));
 }
 
 #[test]

@@ -107,7 +107,7 @@ pub const FIXES: &[FixCase] = &[
     ),
     (
         |view| {
-            view.objects.pod_spec.affinity = None;
+            view.edit_pod_spec(|it| it.affinity = None);
             patch_pod(view, 1, json!({"spec": {"nodeName": "node0"}}));
         },
         // The manifest spreads the servers over zones but not over nodes, so the fix adds that
@@ -180,10 +180,10 @@ fn forbid_pod_creation(view: &mut View, why: &str) {
 
 /// Applies deploy/components/one-node, which lets servers share a node.
 fn allow_shared_nodes(view: &mut View) {
-    view.objects.pod_spec.affinity = None;
+    view.edit_pod_spec(|it| it.affinity = None);
     let rule = json!({"weight": 100, "podAffinityTerm": {"topologyKey": "kubernetes.io/hostname"}});
     let rules = json!({"preferredDuringSchedulingIgnoredDuringExecution": [rule]});
-    view.objects.pod_spec.affinity = Some(typed(json!({"podAntiAffinity": rules})));
+    view.edit_pod_spec(|it| it.affinity = Some(typed(json!({"podAntiAffinity": rules}))));
 }
 
 /// Applies an earlier version of deploy/components/one-node, which used a topology spread
@@ -191,7 +191,7 @@ fn allow_shared_nodes(view: &mut View) {
 /// `kubectl apply` does not remove a rule that was added with `kubectl patch`.
 fn allow_shared_nodes_by_spread_constraint(view: &mut View) {
     let rule = json!({"maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "ScheduleAnyway"});
-    view.objects.pod_spec.topology_spread_constraints = Some(vec![typed(rule)]);
+    view.edit_pod_spec(|it| it.topology_spread_constraints = Some(vec![typed(rule)]));
 }
 
 /// Puts the container of server 1 into the `waiting` state.
@@ -217,16 +217,8 @@ fn unbound_pvc_fix_depends_on_storage_class() {
             "pod has unbound immediate PersistentVolumeClaims",
         );
         view.objects.storage_classes = typed::<Option<_>>(classes).ok_or("forbidden").into();
-        let claim = &mut view
-            .objects
-            .stateful_set
-            .volume_claim_templates
-            .as_mut()
-            .unwrap()[0];
-        merge(
-            claim,
-            &json!({"spec": {"storageClassName": requested_class}}),
-        );
+        let change = json!({"spec": {"storageClassName": requested_class}});
+        view.edit_spec(|it| merge(&mut it.volume_claim_templates.as_mut().unwrap()[0], &change));
         findings(&view).remove(0).1
     };
     let local_path_class = |is_default: &str| {

@@ -82,10 +82,10 @@ pub const CASES: &[CheckCase] = &[
 /// Adds a `convene init` container, and passes this agent flag to both containers.
 fn use_init_with_flag(view: &mut View, flag: &str) {
     let init = json!({"name": "convene", "args": ["init", "--", "consul", "agent", flag]});
-    view.objects.pod_spec.init_containers = Some(vec![typed(init)]);
+    view.edit_pod_spec(|it| it.init_containers = Some(vec![typed(init)]));
     let probe = json!({"exec": {"command": ["convene", "check", "ready"]}});
-    view.objects.container.readiness_probe = Some(typed(probe));
-    view.objects.container.liveness_probe = None;
+    view.edit_container(|it| it.readiness_probe = Some(typed(probe)));
+    view.edit_container(|it| it.liveness_probe = None);
     set_args(view, &["consul", "agent", "-data-dir=/consul/data", flag]);
 }
 
@@ -110,7 +110,7 @@ pub fn example(manifest: &str, changes: ManifestEdits<'_>) -> View {
 
 fn set_variable_via_env_from(view: &mut View, name: &str) {
     let source = json!({"secretRef": {"name": "settings"}});
-    view.objects.container.env_from = Some(vec![typed(source)]);
+    view.edit_container(|it| it.env_from = Some(vec![typed(source)]));
     disk(view, 0).container_env_names = vec![name.to_owned()];
 }
 
@@ -132,7 +132,7 @@ fn sidecar_with_consul_image_is_not_mistaken_for_the_agent() {
                     "volumeClaimTemplates": [{"metadata": {"name": "data"}}],
                 });
                 let view = view_of(typed(json!({ "spec": spec })));
-                assert_eq!(view.objects.container.name, "main", "{containers:?}");
+                assert_eq!(view.objects.container().name, "main", "{containers:?}");
             }
         }
     }

@@ -87,7 +87,7 @@ fn further_faults() -> Vec<View> {
         views.extend([view.clone(), never_bootstrapped(view, LONG_AGO)]);
     }
     let mut deadlocked = never_bootstrapped(example_cluster(3), LONG_AGO);
-    deadlocked.objects.stateful_set.pod_management_policy = None;
+    deadlocked.edit_spec(|it| it.pod_management_policy = None);
     deadlocked.servers[2].pod = None;
     views.push(deadlocked);
     let mut moved = example_cluster(3);

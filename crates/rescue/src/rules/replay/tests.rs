@@ -157,7 +157,7 @@ fn more_memory_is_suggested_only_if_a_restart_is_safe_and_helps() {
     let cases: [(Change, bool); 8] = [
         (|_| (), true),
         (
-            |rescue| rescue.view.objects.container.volume_mounts = None,
+            |rescue| rescue.view.edit_container(|it| it.volume_mounts = None),
             false,
         ),
         (|rescue| saved_log(rescue).last_chunk = 95, false),
@@ -257,7 +257,7 @@ fn only_the_init_container_depends_on_memory_for_a_log_copy() {
         ),
     ] {
         let mut view = changed(with_consul_1_22(two_disks_lost()), add_convene);
-        view.objects.pod_spec.init_containers = typed(init_containers.clone());
+        view.edit_pod_spec(|it| it.init_containers = typed(init_containers.clone()));
         disk(&mut view, 0).memory = memory;
         let mut expected = Vec::from_iter(needs_agent_snapshot.then(snapshot_running_agent));
         expected.push(force_leader(0, &[1, 2]));

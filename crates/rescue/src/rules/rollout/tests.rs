@@ -136,9 +136,10 @@ fn pods_in_bootstrap_mode_are_recreated_only_if_that_is_needed_and_safe() {
     let only_voters_have_it: ViewChange = |it| it.servers[2].settings.bootstraps_alone = false;
     let no_commits: ViewChange =
         |it| (0..3).for_each(|number| agent(it, number).commits_writes = None);
-    let is_in_config_file: ViewChange = |it| it.objects.spec_json = json!({});
+    let is_in_config_file: ViewChange =
+        |it| it.edit_container(|it| it.args = typed(json!(["agent"])));
     let has_one_revision: ViewChange = |it| {
-        it.objects.spec_json = json!({});
+        it.edit_container(|it| it.args = typed(json!(["agent"])));
         it.rollout.numbers.remove("old");
     };
     let recreates = |number| {
@@ -164,7 +165,7 @@ fn pods_in_bootstrap_mode_are_recreated_only_if_that_is_needed_and_safe() {
 #[test]
 fn next_pod_is_recreated_only_once_the_previous_one_has_a_leader() {
     let mut rescue = TestRescue::of(&in_bootstrap_mode());
-    rescue.view.objects.spec_json = healthy(3).objects.spec_json;
+    rescue.view.objects.manifest = healthy(3).objects.manifest;
     rescue.view.servers[2].settings.bootstraps_alone = false;
     rescue
         .succeeded(save(&[0, 1, 2]))

@@ -1,0 +1,68 @@
+//! The spec of the servers' StatefulSet.
+
+use convene_pod::volumes::claim_template_names;
+use convene_pod::{Image, agent_container, arguments};
+use k8s_openapi::api::apps::v1::StatefulSetSpec;
+use k8s_openapi::api::core::v1::{Container, PodSpec};
+use serde_json::Value;
+
+/// The arguments that Consul's image uses if the manifest has none.
+const DEFAULT_ARGS: [&str; 4] = ["agent", "-dev", "-client", "0.0.0.0"];
+
+/// A StatefulSet's spec as JSON, and the typed parts that are derived from it. It is read-only, so
+/// that they cannot disagree.
+#[derive(Debug, Clone, Default)]
+pub struct Manifest {
+    json: Value,
+    spec: StatefulSetSpec,
+    pod_spec: PodSpec,
+    container: Container,
+}
+
+impl Manifest {
+    pub fn parse(json: Value) -> serde_json::Result<Self> {
+        // `from_value` would add a second parser for the whole type to the binary.
+        let spec: Option<StatefulSetSpec> = serde_json::from_str(&json.to_string())?;
+        Ok(Self::derive(json, spec.unwrap_or_default()))
+    }
+
+    pub fn of(spec: StatefulSetSpec) -> Self {
+        Self::derive(serde_json::json!(spec), spec)
+    }
+
+    fn derive(json: Value, mut spec: StatefulSetSpec) -> Self {
+        spec.service_name.take_if(|name| name.is_empty());
+        let pod_spec = spec.template.spec.clone().unwrap_or_default();
+        let mut container = agent_container(&pod_spec, &claim_template_names(&spec))
+            .cloned()
+            .unwrap_or_default();
+        if arguments(&container).is_empty() && Image::of(&container).is_official() {
+            container.args = Some(DEFAULT_ARGS.map(str::to_owned).to_vec());
+        }
+        Self {
+            json,
+            spec,
+            pod_spec,
+            container,
+        }
+    }
+
+    /// Includes the fields that are newer than [`StatefulSetSpec`]. Whatever is written back to
+    /// Kubernetes must be copied from here.
+    pub fn json(&self) -> &Value {
+        &self.json
+    }
+
+    pub fn spec(&self) -> &StatefulSetSpec {
+        &self.spec
+    }
+
+    pub fn pod_spec(&self) -> &PodSpec {
+        &self.pod_spec
+    }
+
+    /// Returns the container that runs the agent, with its image's default arguments if it has none.
+    pub fn container(&self) -> &Container {
+        &self.container
+    }
+}
