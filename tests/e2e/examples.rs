@@ -54,8 +54,10 @@ fn survives_at_pod_addresses(servers: &TestNamespace, file: &str) {
     assert_first_write_kept(servers);
 
     // All servers remain voters through a full shutdown, so any single disk may be lost.
+    let node = servers.node_of(0);
     servers.kubectl(&format!("delete -f {file} --cascade=foreground"));
     servers.kubectl("delete persistentvolumeclaim data-consul-0");
+    servers.create_pvc(0, &node, "true");
     servers.kubectl(&format!("apply -f {file}"));
     let after = ids(&servers.wait_for_cluster(3));
     assert_eq!(after[1..], before[1..]);

@@ -16,8 +16,10 @@ fn cluster_survives_statefulset_deletion_while_volumes_remain() {
     assert_eq!(servers.wait_for_cluster(3), first);
     servers.assert_whole_state(&state);
 
+    let node = servers.node_of(0);
     delete();
     servers.kubectl("delete pvc data-consul-server-0");
+    servers.create_pvc(0, &node, "true");
     let one_replica = json!([{"op": "replace", "path": "/spec/replicas", "value": 1}]);
     servers.apply(
         "server",

@@ -4,6 +4,7 @@
 //! Every namespace enforces the `restricted` Pod Security Standard. If a test panics, the servers'
 //! logs are saved in `target/tmp`.
 
+mod claims;
 mod consul;
 mod disturb;
 pub mod doc_commands;

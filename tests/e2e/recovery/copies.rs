@@ -2,14 +2,14 @@
 
 use super::{recover, scale, secure_cluster};
 use serde_json::json;
-use std::path::Path;
-use support::command::variable;
 use support::namespace::TestNamespace;
 
 #[test]
 fn moved_volumes_recover_and_a_copy_seeds_a_new_cluster() {
     let (servers, before, state) = secure_cluster(&["secure"]);
     let archive = |number: usize| servers.directory.path().join(format!("{number}.tar.gz"));
+    let unpack = |number| format!("tar xz -C /data <{}", archive(number).display());
+    let nodes = [0, 1, 2].map(|number| servers.node_of(number));
     let move_volumes = |numbers: &[usize]| {
         // A server detects a copied volume from the PVC UIDs that it has recorded.
         servers.wait_for("all servers to record the PVC UIDs", || {
@@ -20,9 +20,9 @@ fn moved_volumes_recover_and_a_copy_seeds_a_new_cluster() {
             // Compress, because `kubectl exec` can truncate large output. Consul's log file is
             // mostly empty.
             let save = format!("tar cz -C /data . >{}", archive(number).display());
-            run_on_pvc(&servers, number, &save);
+            servers.run_on_pvc(number, &nodes[number], &save);
             servers.kubectl(&format!("delete pvc data-consul-server-{number}"));
-            create_pvc(&servers, number, &archive(number));
+            servers.create_pvc(number, &nodes[number], &unpack(number));
         }
         scale(&servers, 3);
     };
@@ -40,7 +40,8 @@ fn moved_volumes_recover_and_a_copy_seeds_a_new_cluster() {
     servers.assert_whole_state(&state);
 
     let copy = TestNamespace::new(&["secure"]);
-    (0..2).for_each(|number| create_pvc(&copy, number, &archive(number)));
+    (0..2).for_each(|number| copy.create_pvc(number, &nodes[number], &unpack(number)));
+    copy.create_pvc(2, &nodes[2], "true");
     let zero_replicas = json!([{"op": "replace", "path": "/spec/replicas", "value": 0}]);
     let zero_replicas =
         json!([{"target": {"kind": "StatefulSet"}, "patch": zero_replicas.to_string()}]);
@@ -72,47 +73,4 @@ fn until_logged(servers: &TestNamespace, server: &str, reason: &str) {
         let log = servers.try_kubectl(&["logs", server]);
         log.is_ok_and(|log| log.contains(reason))
     });
-}
-
-/// Creates a server's PVC and fills it from an archive.
-fn create_pvc(servers: &TestNamespace, number: usize, archive: &Path) {
-    let claim = json!({
-        "apiVersion": "v1", "kind": "PersistentVolumeClaim",
-        "metadata": {"name": format!("data-consul-server-{number}")},
-        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}},
-    });
-    servers.apply_manifest(&claim.to_string());
-    run_on_pvc(
-        servers,
-        number,
-        &format!("tar xz -C /data <{}", archive.display()),
-    );
-}
-
-/// Runs a command in a Pod that mounts a server's PVC at `/data`.
-fn run_on_pvc(servers: &TestNamespace, number: usize, command: &str) {
-    let claim = json!({"claimName": format!("data-consul-server-{number}")});
-    let pod = json!({
-        "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "copy"},
-        "spec": {
-            "terminationGracePeriodSeconds": 1,
-            "securityContext": {
-                "runAsNonRoot": true, "runAsUser": 100, "runAsGroup": 1000, "fsGroup": 1000,
-                "seccompProfile": {"type": "RuntimeDefault"},
-            },
-            "containers": [{
-                "name": "copy", "image": variable("CONSUL_IMAGE"),
-                "command": ["sleep", "600"],
-                "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}},
-                "volumeMounts": [{"name": "data", "mountPath": "/data"}],
-            }],
-            "volumes": [{"name": "data", "persistentVolumeClaim": claim}],
-        },
-    });
-    servers.apply_manifest(&pod.to_string());
-    servers.sh(&format!(
-        "kubectl wait pod/copy --for=condition=Ready --timeout=5m
-         kubectl exec -i copy -- {command}
-         kubectl delete pod copy --force --grace-period=0"
-    ));
 }

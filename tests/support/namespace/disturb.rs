@@ -106,8 +106,7 @@ impl TestNamespace {
 
     /// Drains the servers from a server's node, and uncordons it after `delay`.
     pub fn drain(&self, ordinal: usize, delay: Duration) {
-        let pod = self.pod(ordinal);
-        let node = self.kubectl(&format!("get pod {pod} -o jsonpath={{.spec.nodeName}}"));
+        let node = self.node_of(ordinal);
         self.kubectl(&format!(
             "drain {node} --ignore-daemonsets --delete-emptydir-data --force --pod-selector={}",
             self.selector
