@@ -172,9 +172,10 @@ fn checks_of(severity: Severity) -> String {
         let prefix = format!("{name} => ");
         reasons.iter().any(|(item, _)| item.starts_with(&prefix))
     });
-    let rows = own
-        .into_iter()
-        .map(|(name, descriptions)| vec![code(name), descriptions.join(" Or: ")]);
+    let rows = own.into_iter().flat_map(|(name, all)| {
+        all.into_iter()
+            .map(move |it| vec![code(&name), it.to_owned()])
+    });
     let shared = Vec::from_iter(shared.into_iter().map(|(name, _)| code(name)));
     format!(
         "{}\nThese checks have the meaning of the [reason](reasons.md) with the same name: {}.\n",
@@ -185,7 +186,7 @@ fn checks_of(severity: Severity) -> String {
 
 fn checks() -> String {
     format!(
-        "`convene doctor` runs the checks below, and prints a fix for each finding. The warnings of `inject` have the name of a check or a reason. A command that can destroy data is commented out with `#`, so read the condition above it first.\n\n## Errors\n\n{}\n## Warnings\n\n{}",
+        "`convene doctor` runs the checks below, and prints a fix for each finding. A check with several causes has a row for each. Some warnings of `inject` use these names too. A command that can destroy data is commented out with `#`, so read the condition above it first.\n\n## Errors\n\n{}\n## Warnings\n\n{}",
         checks_of(Severity::Error),
         checks_of(Severity::Warning)
     )
@@ -262,7 +263,11 @@ fn rules(file: &str) -> Vec<Vec<String>> {
             };
             let comment = std::mem::take(&mut comment);
             let (why, without) = comment.trim().split_once(" Without it: ").unwrap();
-            let without = without[..1].to_uppercase() + &without[1..];
+            let without = if without.starts_with("convene ") {
+                without.to_owned()
+            } else {
+                without[..1].to_uppercase() + &without[1..]
+            };
             rows.push(vec![
                 resources.join(", "),
                 names,

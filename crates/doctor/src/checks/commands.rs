@@ -1,5 +1,5 @@
-//! Builds every command that a fix can contain. Checks cannot format their own, so a command that
-//! has been run once works in every fix.
+//! Builds the commands that the fixes share, so that a command that has been run once works in
+//! every fix.
 //!
 //! A shell comment must be on its own line and contain no quotes. Interactive zsh does not
 //! recognize comments by default, and would pass a trailing one to the command as arguments.
