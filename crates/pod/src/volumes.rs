@@ -53,13 +53,13 @@ pub fn claim_template_names(stateful_set: &StatefulSetSpec) -> Vec<String> {
 }
 
 /// Whether a mount's volume comes from one of the `volumeClaimTemplates`.
-pub fn is_templated(stateful_set: &StatefulSetSpec, mount: &VolumeMount) -> bool {
+pub(crate) fn is_templated(stateful_set: &StatefulSetSpec, mount: &VolumeMount) -> bool {
     let mut templates = stateful_set.volume_claim_templates.iter().flatten();
     templates.any(|template| template.metadata.name.as_ref() == Some(&mount.name))
 }
 
 /// Whether a volume is deleted with its Pod. A volume without a source is an `emptyDir`.
-pub fn is_temporary(volume: &Volume) -> bool {
+pub(crate) fn is_temporary(volume: &Volume) -> bool {
     let volume = json!(volume);
     let has_only_name = volume.as_object().is_some_and(|fields| fields.len() == 1);
     has_only_name

@@ -238,7 +238,9 @@ impl Objects {
         let agent = self.agent();
         !agent.is_dev()
             && !agent.uses_default_command()
-            && self.data_volumes().all().any(MountedVolume::is_persistent)
+            && DataVolumes::of(&agent, self.stateful_set())
+                .all()
+                .any(MountedVolume::is_persistent)
     }
 }
 

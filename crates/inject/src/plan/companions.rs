@@ -9,7 +9,6 @@ use crate::read::rbac::{custom_role, generated_namesake, generated_replicas, gra
 use crate::values::{is_same_object, name};
 use convene_kubernetes::pod::REACHABLE;
 use convene_pod::DataVolumes;
-use convene_pod::volumes::claim_template_names;
 use convene_report::{Failure, Reason};
 use serde_json::Value;
 
@@ -92,7 +91,7 @@ fn needs_disruption_budget(servers: &Servers) -> bool {
 fn claims(servers: &Servers, pods: &[String]) -> Vec<String> {
     let mut volumes = DataVolumes::of(&servers.agent, &servers.objects.spec).claims;
     // List them in the order of the claim templates, so that a rerun doesn't change the Role.
-    let templates = claim_template_names(&servers.objects.spec);
+    let templates = servers.claim_templates();
     volumes.sort_by_key(|claim| {
         let index = templates.iter().position(|it| *it == claim.mount.name);
         index.unwrap_or(usize::MAX)
