@@ -156,7 +156,7 @@ impl CommandBuilder<'_> {
             Action::MoveKeyringAside(server) => {
                 let rename =
                     format!(r#"for f in serf/*.keyring; do mv "$f" "$f.{aside_suffix}"; done"#);
-                self.change_disk_and_restart(server, &rename)?
+                self.change_disk_and_restart(server, &rename, "serf")?
             }
             Action::CheckRecovery { server, lost } => {
                 vec![self.recover(view.server(server)?, lost, &[])]
@@ -167,7 +167,10 @@ impl CommandBuilder<'_> {
                 source,
             } => self.merge_split(servers, to_suspend, source, &old_raft_dir),
             Action::RemoveFile { server, file } => {
-                self.change_disk_and_restart(server, &format!("rm -f {file}"))?
+                let directory = file
+                    .rsplit_once('/')
+                    .map_or(".", |(directory, _)| directory);
+                self.change_disk_and_restart(server, &format!("rm -f {file}"), directory)?
             }
             Action::CreatePod(server) => self.create_pod(view.server(server)?),
             Action::BindPod { server, node } => {
@@ -222,6 +225,7 @@ impl CommandBuilder<'_> {
             Action::MoveDataAside(server) => self.change_disk_and_restart(
                 server,
                 &format!("{{ [ ! -e raft ] || mv raft {old_raft_dir}; }}"),
+                ".",
             )?,
             Action::ReplaceDisk(server) => self.replace_disk(view.server(server)?),
             Action::SnapshotLog(server) => self.snapshot_log(view.server(server)?)?,
@@ -259,12 +263,14 @@ impl CommandBuilder<'_> {
             Action::RecreatePod(server) => vec![run_kubectl(self.delete(&["pod", server]))],
             Action::ResumeRollouts => vec![self.set_update_strategy(view.paused_strategy()?)],
             Action::RemovePeersJson(server) => {
+                // Raft ignores a snapshot with the suffix `.tmp`, so it never sees a half-deleted one.
                 let remove_snapshots = format!(
-                    r#"for f in raft/snapshots/*/{RECOVERY_SNAPSHOT_FLAG_FILE}; do [ ! -e "$f" ] || rm -r "${{f%/*}}"; done"#
+                    r#"for f in raft/snapshots/*/{RECOVERY_SNAPSHOT_FLAG_FILE}; do d=${{f%/*}}; [ ! -e "$f" ] || {{ mv "$d" "$d.tmp" && rm -r "$d.tmp"; }}; done"#
                 );
+                let sync = sync("raft/snapshots raft");
                 vec![run_kubectl(self.script(
                     server,
-                    &[&remove_snapshots, "rm -f raft/peers.json"],
+                    &[&remove_snapshots, "rm -f raft/peers.json", &sync],
                 ))]
             }
             Action::RemovePeer(id) => vec![call(
@@ -412,10 +418,14 @@ impl CommandBuilder<'_> {
         source: &String,
         old_raft_dir: &str,
     ) -> Vec<StepCommand> {
-        let unpack = "tar x -C raft.new raft";
+        let unpack = [
+            "rm -rf raft.new && mkdir raft.new",
+            "tar x -C raft.new raft",
+            &sync("$(find raft.new) ."),
+        ];
         let container = &self.view.objects.container().name;
         let copy = servers.iter().map(|server| {
-            let script = self.in_data_dir(server, &["rm -rf raft.new && mkdir raft.new", unpack]);
+            let script = self.in_data_dir(server, &unpack);
             StepCommand::Kubectl {
                 arguments: self
                     .view
@@ -435,7 +445,7 @@ impl CommandBuilder<'_> {
             } else {
                 quit_agent()
             };
-            run_kubectl(self.script(server, &[&swap, &kill]))
+            run_kubectl(self.script(server, &[&swap, &sync("."), &kill]))
         });
         copy.chain(suspend).chain(replace).collect()
     }
@@ -501,22 +511,32 @@ impl CommandBuilder<'_> {
         if server.uses_convene() {
             return Some(self.recover(server, lost, &["--yes"]));
         }
+        let sync_peers = sync("raft/peers.info raft/peers.new");
+        let sync_snapshot = sync("raft.snapshot/*/* raft.snapshot/*");
+        let (sync_snapshots, sync_raft) = (sync("raft/snapshots"), sync("raft"));
         let quit = quit_agent();
-        let mut script = vec![STAGE_PEERS];
+        let mut script = vec![STAGE_PEERS, &sync_peers];
         if uses_snapshot {
-            script.push("mv raft.snapshot/* raft/snapshots/ && rmdir raft.snapshot");
+            let install = "mv raft.snapshot/* raft/snapshots/ && rmdir raft.snapshot";
+            script.extend([&sync_snapshot, install, &sync_snapshots]);
         }
-        script.extend(["mv raft/peers.new raft/peers.json", &quit]);
+        script.extend(["mv raft/peers.new raft/peers.json", &sync_raft, &quit]);
         let mut arguments = self.script(&server.name, &script);
         arguments.push(single_peer_json(server)?);
         Some(run_kubectl(arguments))
     }
 
-    /// Runs a command in a server's data directory and restarts the server. If its container is not
-    /// running, a helper Pod mounts the volume. The server's Pod owns the helper, so both are
-    /// deleted together.
-    fn change_disk_and_restart(&self, name: &str, command: &str) -> Option<Vec<StepCommand>> {
+    /// Runs a command in a server's data directory, syncs the `directory` that it changes, and
+    /// restarts the server. If its container is not running, a helper Pod mounts the volume. The
+    /// server's Pod owns the helper, so both are deleted together.
+    fn change_disk_and_restart(
+        &self,
+        name: &str,
+        command: &str,
+        directory: &str,
+    ) -> Option<Vec<StepCommand>> {
         let server = self.view.server(name)?;
+        let command = &format!("{command} && {}", sync(directory));
         if server.disk.get().is_some() {
             let script: &[&str] = if server.lacks_agent {
                 &[command]
@@ -714,6 +734,12 @@ impl CommandBuilder<'_> {
 fn single_peer_json(server: &Server) -> Option<String> {
     let address = SocketAddr::new(*server.addresses.first()?, server.settings.server_port);
     Some(json!([{"id": server.node_id.as_ref()?, "address": address}]).to_string())
+}
+
+/// Returns a shell command that flushes these files and directories to disk, and never fails. A bare
+/// `sync` could hang on any bad disk of the node.
+fn sync(paths: &str) -> String {
+    format!("{{ sync {paths} || true; }}")
 }
 
 /// Returns a shell command that terminates Consul without a leave, even if Consul runs as PID 1.

@@ -226,6 +226,18 @@ fn free_space() -> Option<u64> {
 struct PartialFile(PathBuf);
 
 impl PartialFile {
+    /// Gives the download its final name, and flushes it to disk, because a later step may destroy
+    /// the original.
+    fn persist(&self, file: &Path) -> io::Result<()> {
+        File::open(&self.0)?.sync_all()?;
+        fs::rename(&self.0, file)?;
+        // Some file systems cannot sync a directory.
+        if let Some(directory) = file.parent() {
+            let _ = File::open(directory).and_then(|directory| directory.sync_all());
+        }
+        Ok(())
+    }
+
     fn has_data(&self) -> bool {
         fs::metadata(&self.0).is_ok_and(|file| file.len() > 0)
     }
@@ -245,7 +257,7 @@ async fn save(archive: &Archive) -> io::Result<()> {
     for _ in 0..MAX_ATTEMPTS {
         match download(&archive.arguments, &partial_file.0).await {
             Ok(()) if content_of(&partial_file.0).await.is_ok() => {
-                return fs::rename(&partial_file.0, &archive.file);
+                return partial_file.persist(&archive.file);
             }
             Ok(()) => {}
             Err(error) if error.kind() != io::ErrorKind::TimedOut && partial_file.has_data() => {
@@ -267,7 +279,7 @@ async fn download_snapshot(api: &AgentClient, path: &str, file: &Path) -> Result
     let partial_file = PartialFile(file.with_added_extension("incomplete"));
     create_private(&partial_file.0)?.write_all(&snapshot)?;
     match content_of(&partial_file.0).await {
-        Ok(ArchiveContent::Snapshot) => Ok(fs::rename(&partial_file.0, file)?),
+        Ok(ArchiveContent::Snapshot) => Ok(partial_file.persist(file)?),
         _ => Err(incomplete_download(file).into()),
     }
 }

@@ -211,6 +211,59 @@ fn kubectl_delete_is_non_interactive_where_supported() {
     }
 }
 
+/// Runs the last script of an action in a data directory, with a `sync` that always fails. Returns
+/// the paths that existed when they were synced, followed by `kill` if the agent was signalled.
+fn synced_paths(action: &Action) -> String {
+    let root = tempfile::tempdir().unwrap();
+    let view = two_disks_lost();
+    let Some(StepCommand::Kubectl { arguments, .. }) = commands(&view, action).pop() else {
+        panic!("{action:?}")
+    };
+    let script = arguments.iter().find(|it| it.starts_with("cd ")).unwrap();
+    let setup = r#"mkdir -p raft/snapshots/1-1-1 raft.snapshot/2-9-1 raft.new/raft serf
+        touch raft/snapshots/1-1-1/for-recovery raft.snapshot/2-9-1/state.bin serf/local.keyring
+        cd() { :; }; kill() { echo kill; }; sync() { for f; do ls -d "$f"; done; false; }"#;
+    let output = std::process::Command::new("sh")
+        .args(["-c", &format!("{setup}\n{script}"), "PEERS"])
+        .current_dir(root.path())
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let printed = String::from_utf8(output.stdout).unwrap();
+    printed.trim().replace('\n', " ")
+}
+
+#[test]
+fn changes_to_a_volume_are_synced_before_the_agent_is_stopped() {
+    let merge = Action::MergeSplit {
+        servers: names(&[0]),
+        to_suspend: Vec::new(),
+        source: name(1),
+    };
+    let remove_file = Action::RemoveFile {
+        server: name(0),
+        file: "serf/local.keyring",
+    };
+    for (action, expected) in [
+        (
+            force_leader(0, &[1, 2]),
+            "raft/peers.info raft/peers.new raft kill",
+        ),
+        (
+            force_leader_with_snapshot(),
+            "raft/peers.info raft/peers.new raft.snapshot/2-9-1/state.bin raft.snapshot/2-9-1 \
+             raft/snapshots raft kill",
+        ),
+        (move_aside(0), ". kill"),
+        (merge, ". kill"),
+        (remove_file, "serf kill"),
+        (Action::MoveKeyringAside(name(0)), "serf kill"),
+        (Action::RemovePeersJson(name(0)), "raft/snapshots raft"),
+    ] {
+        assert_eq!(synced_paths(&action), expected, "{action:?}");
+    }
+}
+
 #[test]
 fn shell_block_is_commented_out_after_first_non_shell_command() {
     let view = changed(healthy(3), |view| crash(view, 1, ""));
