@@ -15,8 +15,9 @@ mod this_server;
 pub use adopt::adopt;
 
 use crate::lifecycle::cluster::marker::new_id;
+use crate::lifecycle::cluster::peers_json;
 use crate::lifecycle::cluster::record::{
-    read_marker, read_volume, record_from_marker, update_volume,
+    read_marker, read_volume, record, record_from_marker, update_volume,
 };
 use crate::lifecycle::context::Context;
 use crate::volume::RecoverySpace;
@@ -134,17 +135,9 @@ pub async fn recover(
         );
         return Ok(false);
     }
-    // Updating the cluster marker declares the peers' data stale, which must not happen before this
-    // agent has restarted. If it is still running, skip the marker and leave the update to the next
-    // start.
-    let marker = if this_server.is_running {
-        MarkerStatus::Unused
-    } else {
-        // The API may have been unavailable for the first check.
-        fencing::check(context).await?;
-        read_marker(context).await
-    };
-    become_only_voter(context, this_server, marker, snapshot, print).await?;
+    become_only_voter(context, this_server, snapshot, print)
+        .await
+        .map_err(|failure| mention_peers_json(context, failure))?;
     Ok(true)
 }
 
@@ -153,10 +146,21 @@ pub async fn recover(
 async fn become_only_voter(
     context: &Context,
     this_server: &ThisServer,
-    marker: MarkerStatus,
     snapshot: LogSnapshot<'_>,
     print: impl Fn(String),
 ) -> Result<(), Failure> {
+    if !this_server.is_running {
+        // The API may have been unavailable for the first check.
+        fencing::check(context).await?;
+    }
+    let mut marker = record(context, |ledger| ledger.confirm_cluster_id()).await?;
+    // Updating the cluster marker declares the peers' data stale, which must not happen before this
+    // agent has restarted. If it is still running, skip the marker and leave the update to the next
+    // start.
+    if this_server.is_running {
+        marker = MarkerStatus::Unused;
+    }
+    // A repetition takes a new ID too, because only that fences the servers that ran in between.
     let cluster_id = new_id();
     let record_recovery = record_from_marker(context, marker, |ledger| {
         ledger.recover(&cluster_id, &this_server.node_id, &this_server.raft_peers)
@@ -171,6 +175,16 @@ async fn become_only_voter(
         print(restart_agent(&context.config));
     }
     Ok(())
+}
+
+/// Tells the operator if the recovery takes effect at the next start despite `failure`.
+fn mention_peers_json(context: &Context, mut failure: Failure) -> Failure {
+    if matches!(peers_json::exists(&context.data), Ok(true)) {
+        failure.message += ". But raft/peers.json was written, so this server becomes the only \
+                            voter at its next start, and the other servers may not be fenced yet. \
+                            Keep them stopped, and run this command again";
+    }
+    failure
 }
 
 /// Whether an earlier `convene recover` already prepared the recovery and the agent has exited. In

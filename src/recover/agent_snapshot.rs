@@ -62,7 +62,7 @@ async fn download(context: &Context, name: &str) -> Result<(), Box<dyn Error>> {
     while let Some(chunk) = snapshot.chunk().await? {
         file.write_all(&chunk)?;
     }
-    Ok(())
+    Ok(file.sync_all()?)
 }
 
 /// Whether the agent was started with the stand-in API (`lifecycle::run::stand_in`), which keeps

@@ -57,9 +57,9 @@ impl PeerInspector<'_> {
             }
         }
         // Then add those that are known only by their PVC in the cluster marker.
-        let marker = if_allowed(marker::read(self.context).await)
-            .map_err(|error| Failure::from_error(Reason::ClusterMarkerUnreadable, &error))?;
-        let prefix = claim_prefix(self.context).await;
+        let unreadable = |error| Failure::from_error(Reason::ClusterMarkerUnreadable, &error);
+        let marker = if_allowed(marker::read(self.context).await).map_err(unreadable)?;
+        let prefix = claim_prefix(self.context).await.map_err(unreadable)?;
         for claim in marker.flatten().unwrap_or_default().owners {
             let name = prefix.and_then(|prefix| claim.name.strip_prefix(prefix));
             if let Some(name) = name
@@ -278,7 +278,7 @@ enum ClaimStatus {
 /// Looks up a server's PVC. A Pod that is waiting for its volume does not prove that the PVC was
 /// deleted.
 async fn claim_status(context: &Context, server: &str) -> ClaimStatus {
-    let (Ok((kube, stateful_set_name)), Some(prefix)) = (
+    let (Ok((kube, stateful_set_name)), Ok(Some(prefix))) = (
         context.kube_and_stateful_set_name(),
         claim_prefix(context).await,
     ) else {
@@ -296,13 +296,10 @@ async fn claim_status(context: &Context, server: &str) -> ClaimStatus {
 }
 
 /// Returns the part of the servers' PVC names that precedes the Pod name, such as `data-`. `None`
-/// if this server has no PVC.
-async fn claim_prefix(context: &Context) -> Option<&str> {
-    context
-        .pvc()
-        .await?
-        .name
-        .strip_suffix(context.config.pod_name())
+/// if this server has no PVC, or may not read it.
+async fn claim_prefix(context: &Context) -> Result<Option<&str>, kubernetes::Error> {
+    let claim = if_allowed(context.try_pvc().await)?.flatten();
+    Ok(claim.and_then(|claim| claim.name.strip_suffix(context.config.pod_name())))
 }
 
 /// Whether Kubernetes reports a server as ready. A ready server has a leader, even if it is

@@ -334,6 +334,19 @@ impl Ledger<'_> {
         WriteFirst::Marker
     }
 
+    /// Saves the marker's cluster ID on a volume that belongs to that cluster. This must precede
+    /// [`Self::recover`], which replaces the ID of an earlier recovery. If the marker has that ID
+    /// and never gets the new one, the volume would otherwise be stale.
+    pub fn confirm_cluster_id(&mut self) -> WriteFirst {
+        if let (MarkerStatus::Present(marker), Some(state)) = (&self.marker, &mut self.volume.state)
+            && !marker.ids.is_empty()
+            && !marker.is_of_another_cluster(state)
+        {
+            state.adopt_cluster_id(marker);
+        }
+        WriteFirst::Volume
+    }
+
     /// Records that `convene recover` restarts the cluster from this volume, under the new cluster
     /// ID `id`. While the agent is running, the ledger must have no marker, so that the recovery
     /// only takes effect on the next start.

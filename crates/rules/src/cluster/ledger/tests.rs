@@ -156,6 +156,18 @@ fn restart_with_data_leaves_the_marker_unchanged() {
     assert!(ledger.volume.has_data && !ledger.is_own_data_stale());
 }
 
+/// Without the marker, nothing would write these fields again.
+#[test]
+fn restart_keeps_what_the_volume_records_about_its_data() {
+    let mut ledger = member(&[API_DOWN]);
+    ledger.state_mut().raft_peers = Some([0, 1, 2].map(raft_peer).to_vec());
+    ledger.state_mut().claim_uid = Some("pvc-0".to_owned());
+    let before = ledger.volume.clone();
+    assert_eq!(ledger.state_mut().claims.len(), 3);
+    ledger.start(&agent_start());
+    assert_eq!(ledger.volume, before);
+}
+
 #[test]
 fn volume_records_its_pvc_so_that_a_copy_is_detected() {
     let mut ledger = member(&[EMPTY]);
@@ -224,6 +236,38 @@ fn recovery_makes_the_other_volumes_stale_only_once_the_agent_has_stopped() {
 }
 
 #[test]
+fn recovery_that_the_marker_never_records_leaves_the_data_valid() {
+    let has_no_state: LedgerChange = |it| it.volume.state = None;
+    let has_no_id: LedgerChange = |it| it.state_mut().marker_id = None;
+    let was_recovered: LedgerChange = |it| _ = it.recover("earlier", "id-0", &[]);
+    let was_overtaken: LedgerChange = |it| it.marker_mut().record_recovery("other", None);
+    #[rustfmt::skip]
+    let cases: [(_, &[_], _); 5] = [
+        ("a member", &[], false),
+        ("data from before convene", &[has_no_state], false),
+        ("a volume that never had the marker's ID", &[has_no_id], false),
+        ("a repetition", &[was_recovered], false),
+        ("a repetition after another server's recovery", &[was_recovered, was_overtaken], true),
+    ];
+    for (case, changes, is_stale) in cases {
+        let mut ledger = member(changes);
+        let marker = ledger.marker.clone();
+        ledger.confirm_cluster_id();
+        assert_eq!(ledger.marker, marker, "{case}");
+        ledger.recover("recovery", "id-0", &[]);
+        ledger.marker = marker;
+        assert_eq!(ledger.is_own_data_stale(), is_stale, "{case}");
+    }
+}
+
+#[test]
+fn deleted_marker_does_not_erase_the_volumes_cluster_id() {
+    let mut ledger = member(&[MARKER_DELETED]);
+    ledger.confirm_cluster_id();
+    assert_eq!(ledger.volume, member(&[]).volume);
+}
+
+#[test]
 fn recovery_that_started_in_an_api_outage_is_recorded_only_by_the_leader() {
     #[rustfmt::skip]
     let cases = [
@@ -256,6 +300,23 @@ fn adopted_copy_starts_a_cluster_of_its_own() {
     ledger.adopt("adoption");
     assert!(ledger.volume.has_peers_json && ledger.state_mut().adopted);
     assert!(ledger.is_other_data_stale() && !ledger.is_own_data_stale());
+}
+
+/// These would lead the probes and a start to the original cluster.
+#[test]
+fn adopted_copy_forgets_the_original_servers_settings_and_peers() {
+    let mut ledger = member(&[]);
+    let state = ledger.state_mut();
+    state.agent = Some(Default::default());
+    state.discovery = Some(Default::default());
+    state.raft_peers = Some(vec![raft_peer(0)]);
+    ledger.adopt("adoption");
+    let expected = PersistedState {
+        adopted: true,
+        in_cluster: true,
+        ..PersistedState::default()
+    };
+    assert_eq!(ledger.volume.state, Some(expected));
 }
 
 #[test]
