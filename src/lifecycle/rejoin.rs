@@ -10,7 +10,8 @@ use crate::lifecycle::observe::is_leaving;
 use convene_consul::rpc::connect;
 use convene_consul::{AgentClient, Error};
 use convene_report::Reason;
-use convene_rules::discovery::Discovery;
+use convene_rules::discovery::{Discovery, PeerStatus};
+use convene_rules::monitor::rejoin::{lists_one_server, why_not_to_join};
 use futures_util::future::join_all;
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -23,9 +24,11 @@ const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 pub async fn join_running_servers(context: &Context) -> Discovery {
     let config = &context.config;
     let own_ips = context.own_addresses();
-    let discovery = Search::new(context)
+    let mut discovery = Search::new(context)
+        .with_state(Some(&context.state()))
         .discover_with_timeout(&own_ips, PEER_TIMEOUT)
         .await;
+    exclude_other_clusters(context, &mut discovery).await;
     let addresses: Vec<String> = discovery
         .peers
         .iter()
@@ -41,6 +44,29 @@ pub async fn join_running_servers(context: &Context) -> Discovery {
         .await;
     }
     discovery
+}
+
+/// Marks the peers that this server [must not join](convene_rules::monitor::rejoin) as foreign.
+pub async fn exclude_other_clusters(context: &Context, discovery: &mut Discovery) {
+    if context.config.is_client() || !discovery.peers.iter().any(lists_one_server) {
+        return;
+    }
+    // Without a leader, the agent can be too slow to respond.
+    let own_peers = match context.consul.agent_self().await {
+        Ok(agent) => agent.raft_peers(),
+        Err(_) => context.state().raft_peers.unwrap_or_default(),
+    };
+    for peer in &mut discovery.peers {
+        if let Some(why) = why_not_to_join(&own_peers, peer) {
+            warn!(
+                reason = %Reason::JoinSkipped,
+                "not joining {}, which {why}. It could replace this server's data. If it started \
+                 with -bootstrap on an empty volume, remove that flag and empty the volume again",
+                peer.name
+            );
+            peer.status = PeerStatus::Foreign(why);
+        }
+    }
 }
 
 /// Joins a server and logs the result. Returns `None` without joining if connecting to `address`

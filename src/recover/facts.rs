@@ -72,9 +72,9 @@ pub async fn discover_peers(context: &Context, raft_peers: &[&RaftPeer]) -> Disc
         sources.insert(0, Source::StatefulSet);
     }
     let search = Search {
-        context,
         sources: &sources,
         expect,
+        ..Search::new(context)
     };
     search.discover(&context.own_addresses()).await
 }

@@ -97,15 +97,14 @@ reasons! {
     /// convene moved that snapshot to `convene/moved-snapshot`, and the server starts with its Raft
     /// log. To do: If a restore failed, [run it again](../backups.md#if-a-restore-is-interrupted).
     SnapshotMovedAside => Success,
-    /// convene skipped the check for [an interrupted
-    /// restore](../backups.md#if-a-restore-is-interrupted), because the Raft log was unreadable or
-    /// locked for 5 s. To do: Stop any other agent that uses this volume. If a restore was
-    /// interrupted, delete this server's Pod.
+    /// convene skipped the check for an interrupted recovery or [an interrupted
+    /// restore](../backups.md#if-a-restore-is-interrupted), because a Raft file was unreadable or
+    /// damaged, or the log was locked for 5 s. To do: Stop any other agent that uses this volume. If
+    /// a restore or a recovery was interrupted, delete this server's Pod.
     SnapshotNotChecked => Success,
-    /// The volume has its Raft log in a WAL, but your config selects BoltDB. Consul ignores that
-    /// log, so this server has lost its writes since its last snapshot. To do: Restart no other
-    /// server with that setting. [Replace one disk at a
-    /// time](../runbook.md#a-disk-or-node-is-permanently-lost) instead, starting with this one.
+    /// Your config selects BoltDB, but the volume has its Raft log in a WAL, which Consul would then
+    /// ignore. convene keeps the server on the WAL. To do: To switch to BoltDB, [replace one disk at
+    /// a time](../runbook.md#a-disk-or-node-is-permanently-lost).
     RaftLogIgnored => Success,
     /// convene cannot read all of this server's Raft log, so a `peers.json` recovery may drop
     /// entries or crash. To do: After the recovery, [check your
@@ -122,8 +121,13 @@ reasons! {
     WaitOverridden => Success,
     /// convene cancelled the recovery that `convene recover` had prepared on this volume, because
     /// the cluster has a leader, enough servers have returned to elect one, or a later recovery was
-    /// run on another server.
+    /// run on another server. Or it deleted the snapshot that an interrupted recovery had left.
     RecoveryVoid => Success,
+    /// This server has no leader, but did not join a peer that is a cluster of its own, because
+    /// that peer could replace its data. To do: If that peer started with `-bootstrap` on an empty
+    /// volume, remove the flag and empty the volume again. Otherwise see [two
+    /// clusters](../recovery.md#two-clusters).
+    JoinSkipped => Success,
     /// Consul 1.22 and later can drop recent intentions when this server starts. To do: If you use
     /// the service mesh, [protect them](../limits.md#entries-that-consul-drops-at-a-start).
     StartCanDropEntries => Success,
@@ -464,7 +468,8 @@ reasons! {
     /// empty volumes vote for the server that still has the data.
     RecoveryWouldCrash => NeedsOperator,
     /// The volume is full or read-only. To do: Free up space, or give the agent's user write
-    /// permission. A server with data starts anyway.
+    /// permission. A server with data starts anyway, unless `convene init` must replace the agent's
+    /// config, for example because the Pod has a new address.
     VolumeNotWritable => CannotWrite,
     /// convene's state file on the volume is damaged. Consul's data is unaffected. To do: If the
     /// server does not start, see [a damaged state file](../recovery.md#a-damaged-state-file).

@@ -32,6 +32,7 @@ pub mod failover;
 pub mod polling;
 pub mod read_limit;
 pub mod readiness;
+pub mod rejoin;
 pub mod restart_cause;
 pub mod restarts;
 pub mod schedule;

@@ -73,10 +73,11 @@ pub use vote::servers_with_data;
 const UNRESPONSIVE_PEER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Like [`UNRESPONSIVE_PEER_TIMEOUT`], but outside Kubernetes.
 const UNRESPONSIVE_PEER_TIMEOUT_WITHOUT_POD: Duration = Duration::from_secs(2);
-/// How long an empty server without a marker waits for a server that is starting with data.
+/// How long an empty server waits for a server that is starting with data, if no marker records a
+/// cluster.
 const STARTING_PEER_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long an empty server without a marker waits for peers that are not listening yet. After a
-/// full outage, the Pods start at roughly the same time.
+/// Like [`STARTING_PEER_TIMEOUT`], for peers that are not listening yet. After a full outage, the
+/// Pods start at roughly the same time.
 const START_SKEW: Duration = Duration::from_secs(15);
 
 /// How long a server with data waits for the cluster marker if a peer reports a leader, in which
@@ -523,6 +524,16 @@ pub fn is_another_server(state: &PersistedState, identity: Identity<'_>) -> bool
         || differs(state.stateful_set.as_ref(), identity.stateful_set)
 }
 
+/// Returns how many servers the cluster had when this server last had a leader. `None` for another
+/// server's volume. The count may be stale, so it only tells discovery whom to look for, and must
+/// never become `bootstrap_expect`.
+pub fn last_server_count(state: &PersistedState, identity: Identity<'_>) -> Option<u32> {
+    if is_another_server(state, identity) {
+        return None;
+    }
+    state.raft_peers.as_ref()?.len().try_into().ok()
+}
+
 /// `OtherVolume`: the volume belongs to another server, or is a copy chosen with `convene recover
 /// --adopt`. Such a copy starts only with that recovery's `peers.json`, without which the agent
 /// would contact the original cluster.
@@ -684,11 +695,15 @@ fn with_data(facts: &StartFacts<'_>, peer_has_cluster: bool) -> StartPlan {
     }
 }
 
-/// Gives peers time to start when there is no marker, since only a running agent can then prove
-/// that a cluster exists. If this empty agent started first, peers with data could mistake it for
-/// the voter that previously had its address, and request its vote.
+/// Gives peers time to start when no marker records a cluster. The marker may be unused or have
+/// been deleted, so only a running agent can prove that a cluster exists. If this empty agent
+/// started first, peers with data could mistake it for the voter that previously had its address,
+/// and request its vote.
+///
+/// The servers of a new cluster wait only until most of them have reported that they are empty.
 fn wait_for_starting_servers(facts: &StartFacts<'_>) -> Option<Decision> {
-    if facts.marker != MarkerStatus::Unused || facts.identity.namespace.is_none() {
+    let is_in_pod = facts.identity.namespace.is_some();
+    if !is_in_pod {
         return None;
     }
     let peers = &facts.discovery.peers;

@@ -9,7 +9,7 @@ use crate::lifecycle::cluster::marker;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::observe::{classify_leader_result, is_leaving};
 use crate::lifecycle::peers::{Search, hints};
-use crate::lifecycle::rejoin::join;
+use crate::lifecycle::rejoin::{exclude_other_clusters, join};
 use crate::lifecycle::wiring;
 use convene_consul::quorum::bootstrap_expect;
 use convene_kubernetes::stateful_set::ordinals;
@@ -35,9 +35,11 @@ impl Monitor {
         };
         let waited_s = self.state().agent.disconnected_for().as_secs();
         warn!(reason = %failure.reason, waited_s, "{failure}; searching for servers");
-        let discovery = Search::new(context)
+        let mut discovery = Search::new(context)
+            .with_state(Some(&context.state()))
             .discover(&context.own_addresses())
             .await;
+        exclude_other_clusters(context, &mut discovery).await;
         // Query again, with a long timeout: an election may have finished in the meantime, and a
         // client whose servers are merely slow is not disconnected.
         let leader_result = context.consul.leader_with_long_timeout().await;

@@ -10,6 +10,8 @@ use convene_kubernetes::stateful_set::{Ordinal, ordinals};
 use convene_network::dns;
 use convene_report::{Failure, Reason};
 use convene_rules::discovery::{Discovery, Peer};
+use convene_rules::start::last_server_count;
+use convene_rules::volume::PersistedState;
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::ResourceExt;
@@ -38,6 +40,9 @@ pub struct Search<'a> {
     pub sources: &'a [Source],
     /// The number of servers, in case the StatefulSet is unreadable or scaled to 0.
     pub expect: Option<u32>,
+    /// The number of servers to look for if `expect` is unknown too. It may be stale, so discovery
+    /// still reports a failure.
+    pub last_server_count: Option<u32>,
 }
 
 impl<'a> Search<'a> {
@@ -47,6 +52,16 @@ impl<'a> Search<'a> {
             context,
             sources: context.config.sources(),
             expect: context.config.expect(),
+            last_server_count: None,
+        }
+    }
+
+    /// Falls back to the size of the Raft configuration in the state file.
+    pub fn with_state(self, state: Option<&PersistedState>) -> Self {
+        let identity = self.context.config.identity();
+        Self {
+            last_server_count: state.and_then(|state| last_server_count(state, identity)),
+            ..self
         }
     }
 }
@@ -123,12 +138,9 @@ fn are_outside_stateful_set(peers: &[Peer], stateful_set_ips: &BTreeSet<IpAddr>)
 }
 
 /// Finds the StatefulSet's other servers. If the StatefulSet cannot be read, the number of servers
-/// must come from `--expect`.
-async fn siblings(
-    Search {
-        context, expect, ..
-    }: Search<'_>,
-) -> Result<Discovery, AnyError> {
+/// must come from `search`.
+async fn siblings(search: Search<'_>) -> Result<Discovery, AnyError> {
+    let context = search.context;
     let config = &context.config;
     let ordinal = config
         .ordinal()
@@ -149,9 +161,19 @@ async fn siblings(
         Err(error) => error_suffix = format!(" ({error})"),
     }
     // A StatefulSet scaled to 0 gives no indication of the cluster's size: fall back to `--expect`.
-    let count = discovery.replicas.filter(|count| *count > 0).or(expect);
-    let count = count
-        .ok_or_else(|| format!("the number of servers is unknown{error_suffix}: set --expect"))?;
+    let count = discovery.replicas.filter(|count| *count > 0);
+    let count = count.or(search.expect);
+    if count.is_none() {
+        // Without this failure, an empty server would conclude that it is only meant to join.
+        let failure = format!("the number of servers is unknown{error_suffix}: set --expect");
+        discovery = Discovery {
+            failures: vec![failure],
+            ..Discovery::default()
+        };
+    }
+    let Some(count) = count.or(search.last_server_count) else {
+        return Ok(discovery);
+    };
     // After a scale-down, this Pod's ordinal may be outside the range, and all `count` Pods are
     // then other servers.
     let other_ordinals = (first_ordinal..first_ordinal.saturating_add(count))

@@ -8,7 +8,7 @@ use crate::lifecycle::context::Context;
 use crate::lifecycle::gossip;
 use crate::lifecycle::peers::{Search, service_by_api};
 use crate::settings::Config;
-use crate::volume::StateFile;
+use crate::volume::{self, StateFile};
 use convene_consul::config::source::Source;
 use convene_consul::raft_files::Leftovers;
 use convene_report::Failure;
@@ -58,9 +58,9 @@ pub(super) async fn observe<'a>(
     let config = &context.config;
     let node_id_file = node_id::file(&context.data, &volume);
     let (stored_id, leftovers) = if volume.has_data {
-        (volume.node_id.clone(), None)
+        (volume.node_id.clone(), Ok(None))
     } else {
-        (None, context.data.read_raft(Leftovers::read)?)
+        (None, context.data.read_raft(Leftovers::read))
     };
     volume.node_id = config.agent().node_id().or(volume.node_id);
     let mut facts = StartFacts {
@@ -76,7 +76,7 @@ pub(super) async fn observe<'a>(
         node_id_setting: node_id::setting(config),
         overridden_node_id: stored_id.filter(|id| Some(id) != volume.node_id.as_ref()),
         volume,
-        leftovers,
+        leftovers: None,
         state_file_error,
         peer_on_old_claim,
         marker,
@@ -85,6 +85,12 @@ pub(super) async fn observe<'a>(
         waited: Duration::ZERO,
     };
     let mut discovery = find_servers(context, &facts, start_time).await;
+    facts.leftovers = match leftovers {
+        Ok(leftovers) => leftovers,
+        // The server can only join that leader, and then archives whatever it has left.
+        Err(_) if discovery.leader().is_some() => None,
+        Err(error) => return Err(unreadable_leftovers(error)),
+    };
     if let Some(marker) = facts.marker.marker() {
         facts
             .own_addresses
@@ -109,6 +115,14 @@ pub(super) async fn observe<'a>(
     })
 }
 
+/// Fails a start that could mistake a volume with a snapshot for an empty one.
+fn unreadable_leftovers(error: volume::Error) -> Failure {
+    let mut failure = Failure::from(error);
+    failure.message += ". This volume has no Raft log, so that may be the only copy of the data. \
+                        The server starts once it can read it, or once another server is the leader";
+    failure
+}
+
 /// Runs discovery, and repeats it briefly while the other Pods have no IP addresses yet.
 async fn find_servers(context: &Context, facts: &StartFacts<'_>, start_time: Instant) -> Discovery {
     let config = &context.config;
@@ -117,13 +131,14 @@ async fn find_servers(context: &Context, facts: &StartFacts<'_>, start_time: Ins
     if is_new_pod && facts.marker == MarkerStatus::Unused {
         sleep_until(start_time + DNS_DELAY).await;
     }
+    let search = Search::new(context).with_state(facts.state());
     loop {
         let discovery = if starts_regardless_of_peers(facts) {
-            Search::new(context)
+            search
                 .discover_with_timeout(&facts.own_addresses, QUICK_DISCOVERY_TIMEOUT)
                 .await
         } else {
-            Search::new(context).discover(&facts.own_addresses).await
+            search.discover(&facts.own_addresses).await
         };
         if !should_wait_for_pod_ips(config, &discovery) || start_time.elapsed() >= POD_IP_TIMEOUT {
             return discovery;

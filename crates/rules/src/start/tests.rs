@@ -780,7 +780,11 @@ fn unreachable_api_only_delays_bootstrap_if_all_servers_respond() {
 
 #[test]
 fn a_cluster_is_bootstrapped_when_no_other_server_can_be_part_of_one() {
-    StartScenario::default().starts(Rule::Bootstrap, Some(3));
+    StartScenario {
+        waited: 15,
+        ..StartScenario::default()
+    }
+    .starts(Rule::Bootstrap, Some(3));
     StartScenario {
         marker: MarkerStatus::Unused,
         peers: vec![peer(0, PeerStatus::Empty), podless_peer(1)],
@@ -1015,6 +1019,7 @@ fn bootstrap_flag_never_forms_a_second_cluster() {
     };
     let has_more_replicas = StartScenario {
         expect: Expect::Servers(2),
+        waited: 15,
         ..with_bootstrap_flag()
     };
     let is_not_first_pod = with_bootstrap_flag();
@@ -1301,5 +1306,26 @@ fn wait_for_a_leader_recommends_rescue_only_in_a_stateful_set() {
         let blocker = scenario.decide().blocker();
         assert_eq!(blocker.reason, Reason::NoLeader);
         assert!(blocker.message.contains(command), "{blocker}");
+    }
+}
+
+#[test]
+fn last_server_count_comes_only_from_the_servers_own_volume() {
+    let identity = Identity {
+        pod: Some(THIS_SERVER),
+        ..Identity::default()
+    };
+    let peers = [0, 1, 2].map(crate::quorum::tests::raft_peer).to_vec();
+    for (owner, raft_peers, expected) in [
+        (THIS_SERVER, Some(peers.clone()), Some(3)),
+        (THIS_SERVER, None, None),
+        ("other-2", Some(peers), None),
+    ] {
+        let state = PersistedState {
+            node_name: Some(owner.to_owned()),
+            raft_peers,
+            ..PersistedState::default()
+        };
+        assert_eq!(last_server_count(&state, identity), expected, "{owner}");
     }
 }

@@ -65,6 +65,7 @@ fn start_waits_if_the_marker_has_changed_its_decision() {
     let rechecked = |marker| {
         let scenario = StartScenario {
             marker,
+            waited: 15,
             ..StartScenario::default()
         };
         scenario.with_facts(|facts| recheck(bootstraps, facts))

@@ -200,15 +200,22 @@ fn removed_server_is_ignored_if_aware_of_its_removal() {
     .waits(Reason::NoLeader);
 }
 
+/// A marker that records no cluster may have been deleted.
 #[test]
 fn bootstrap_waits_for_peers_that_may_be_starting_with_data() {
-    let after_waiting = |waited, status| StartScenario {
-        waited,
-        ..scenario_with_peers(vec![peer(0, status), podless_peer(1)])
-    };
-    for (status, limit) in [(podless_peer(0).status, 15), (PeerStatus::Starting, 60)] {
-        after_waiting(limit - 1, status.clone()).waits(Reason::PeerUnknown);
-        after_waiting(limit, status).starts(Rule::Bootstrap, Some(3));
+    for marker in [MarkerStatus::Unused, unformed_marker()] {
+        let after_waiting = |waited, status| StartScenario {
+            waited,
+            marker: marker.clone(),
+            ..scenario_with_peers(vec![peer(0, status), podless_peer(1)])
+        };
+        for (status, limit) in [(podless_peer(0).status, 15), (PeerStatus::Starting, 60)] {
+            after_waiting(limit - 1, status.clone()).waits(Reason::PeerUnknown);
+            after_waiting(limit, status).starts(Rule::Bootstrap, Some(3));
+        }
+        // The Pods of a new cluster start together.
+        for status in [PeerStatus::Empty, PeerStatus::Uninitialized] {
+            after_waiting(0, status).starts(Rule::Bootstrap, Some(3));
+        }
     }
-    after_waiting(0, PeerStatus::Uninitialized).starts(Rule::Bootstrap, Some(3));
 }

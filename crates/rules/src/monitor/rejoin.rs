@@ -1,0 +1,79 @@
+//! Decides which peers a running server must not rejoin.
+//!
+//! Consul joins only at its start, whereas convene joins whenever a server has no leader. So convene
+//! can meet a server that has returned empty with `-bootstrap`, and leads a new cluster on its own.
+//! That leader would add the servers that join it, and they would stop serving their data.
+//!
+//! The rule must not fire:
+//!
+//! - for a client, or a server that is not in a cluster;
+//! - if this server lists the peer's node ID, as it does after a recovery on that peer;
+//! - if the peer lists several servers, which may have replaced all those that this server lists;
+//! - if this server's Raft configuration is unknown, or if ACLs hide the peer's.
+
+use crate::discovery::Peer;
+use convene_consul::RaftPeer;
+
+/// Whether a peer may be a cluster of its own, so that [`why_not_to_join`] needs to be consulted.
+pub fn lists_one_server(peer: &Peer) -> bool {
+    peer.view().is_some_and(|view| view.raft_peers.len() == 1)
+}
+
+/// Returns why a server with the Raft configuration `own_peers` must not join `peer`, as a phrase
+/// that follows the peer's name. `own_peers` is empty if it is unknown.
+pub fn why_not_to_join(own_peers: &[RaftPeer], peer: &Peer) -> Option<String> {
+    if own_peers.is_empty() || !lists_one_server(peer) {
+        return None;
+    }
+    let view = peer.view()?;
+    match view.servers() {
+        [only] if own_peers.iter().all(|own| own.id != only.id) => Some(format!(
+            "has a cluster of one server, whose node ID {} is not in this server's Raft \
+             configuration",
+            only.id
+        )),
+        // Consul reveals the node ID only after the election, which a sole voter wins in seconds.
+        [] if view.leader.is_none() && view.raft_peers.iter().all(|it| peer.is_at(it.ip())) => {
+            Some("is the only server of its cluster, and has not elected itself yet".to_owned())
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::discovery::{PeerStatus, PeerView};
+    use crate::quorum::tests::{at, raft_peer, voter};
+
+    #[test]
+    fn only_a_single_server_with_an_unlisted_id_is_not_joined() {
+        // The peer is server 9.
+        #[rustfmt::skip]
+        let cases: [(_, &[u8], &[u8], _, _, _); 9] = [
+            ("it has bootstrapped alone", &[0, 1, 2], &[9], true, Some(9), false),
+            ("it is about to elect itself", &[0, 1, 2], &[9], false, None, false),
+            ("it was recovered", &[0, 1, 9], &[9], true, Some(9), true),
+            ("its cluster has replaced all servers", &[0, 1, 2], &[8, 9], true, Some(9), true),
+            ("ACLs hide its node ID", &[0, 1, 2], &[9], false, Some(9), true),
+            ("it has left, and lists the last voter", &[0, 1, 2], &[0], false, None, true),
+            ("it has just restarted", &[0, 1, 9], &[0, 1, 9], false, None, true),
+            ("this server is in no cluster", &[], &[9], true, Some(9), true),
+            ("neither has a leader yet", &[], &[9], false, None, true),
+        ];
+        for (case, own, listed, reveals_ids, leader, is_joined) in cases {
+            let view = PeerView {
+                leader: leader.map(at),
+                raft_peers: listed.iter().copied().map(at).collect(),
+                servers: reveals_ids.then(|| listed.iter().copied().map(voter).collect()),
+                last_log: None,
+            };
+            let peer = Peer {
+                status: PeerStatus::InCluster(view),
+                ..Peer::at(at(9).ip())
+            };
+            let own: Vec<_> = own.iter().copied().map(raft_peer).collect();
+            assert_eq!(why_not_to_join(&own, &peer).is_none(), is_joined, "{case}");
+        }
+    }
+}
