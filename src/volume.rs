@@ -22,7 +22,7 @@ use convene_rules::volume::PersistedState;
 use nix::sys::statvfs::statvfs;
 use nix::unistd::geteuid;
 use no_follow::{PathAt, may_be_symlink};
-use std::fs::{self, File, Permissions, TryLockError};
+use std::fs::{self, File, Metadata, Permissions, TryLockError};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown, lchown};
 use std::path::{Path, PathBuf};
@@ -87,7 +87,7 @@ const INNER_ARCHIVE: &str = "convene-archive";
 /// The entries of the data directory that hold Consul's state, in the order in which they are
 /// archived. Everything else, such as config or TLS files, belongs to the user.
 ///
-/// `raft` is first, because the rest is harmless without it if the move is interrupted. The list
+/// `raft` is first, because an interrupted move must not leave a log without its node ID. The list
 /// covers every use of `DataDir` in Consul 1.22.6, plus `proxies` and `hcp-config` of older
 /// versions.
 const CONSUL_STATE: [&str; 12] = [
@@ -237,6 +237,30 @@ impl DataDir {
         Ok(!self.consul_entries("raft")?.is_empty())
     }
 
+    /// Whether the volume has anything that [`Self::archive`] would move, other than an empty Raft
+    /// directory.
+    pub fn has_consul_state(&self) -> Result<bool, Error> {
+        for name in CONSUL_STATE {
+            if name != "raft" && self.exists(name)? {
+                return Ok(true);
+            }
+        }
+        self.has_nonempty_raft_dir()
+    }
+
+    /// Whether a file, directory or symlink exists below the data directory.
+    pub fn exists(&self, name: &str) -> Result<bool, Error> {
+        Ok(self.metadata(name)?.is_some())
+    }
+
+    /// Reads the metadata of an entry without following a symlink. `None` if it does not exist.
+    fn metadata(&self, name: &str) -> Result<Option<Metadata>, Error> {
+        match fs::symlink_metadata(self.path.join(name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotADirectory => Ok(None),
+            metadata => if_exists(metadata).map_err(self.error("read", name)),
+        }
+    }
+
     /// Like [`Self::entries`], but omits what a mount point may contain besides Consul's data.
     fn consul_entries(&self, name: &str) -> Result<Vec<String>, Error> {
         let mut entries = self.entries(name)?;
@@ -296,7 +320,7 @@ impl DataDir {
     }
 
     fn archive_entries(&self, names: &[&str]) -> Result<PathBuf, Error> {
-        let timestamp = unix_time();
+        let timestamp = self.unused_archive_timestamp()?;
         let target = format!("{ARCHIVE}/{timestamp}");
         self.create_directory(&target)?;
         for name in names {
@@ -305,13 +329,23 @@ impl DataDir {
         Ok(self.path.join(target))
     }
 
+    /// Returns the current time, or the next second that has no archive, so that a repeated step
+    /// cannot overwrite what its first attempt archived.
+    fn unused_archive_timestamp(&self) -> Result<u64, Error> {
+        let mut timestamp = unix_time();
+        while self.exists(&format!("{ARCHIVE}/{timestamp}"))? {
+            timestamp += 1;
+        }
+        Ok(timestamp)
+    }
+
     /// Moves `name` into the directory `target`.
     ///
     /// A mount point cannot be moved, and a directory that contains one must not be, because the
     /// mounted data would reappear at its old path in the next container. Their entries are moved
     /// to an [`INNER_ARCHIVE`] instead, which needs no free space, unlike a copy.
     fn move_to_archive(&self, name: &str, target: &str, timestamp: u64) -> Result<(), Error> {
-        if !self.contains_mount_point(name) {
+        if !self.contains_mount_point(name)? {
             let file_name = name.rsplit('/').next().unwrap_or(name);
             match self.rename(name, &format!("{target}/{file_name}")) {
                 Err(error) if error.is_mount_point() && self.path.join(name).is_dir() => {}
@@ -331,23 +365,24 @@ impl DataDir {
     }
 
     /// Whether another file system is mounted at an entry of the directory `name`.
-    fn contains_mount_point(&self, name: &str) -> bool {
-        let Ok(directory) = fs::symlink_metadata(self.path.join(name)) else {
-            return false;
+    fn contains_mount_point(&self, name: &str) -> Result<bool, Error> {
+        let Some(directory) = self.metadata(name)?.filter(Metadata::is_dir) else {
+            return Ok(false);
         };
-        directory.is_dir()
-            && self
-                .paths(name)
-                .filter_map(|path| fs::symlink_metadata(path).ok())
-                .any(|entry| entry.is_dir() && entry.dev() != directory.dev())
+        for entry in self.entries(name)? {
+            let entry = self.metadata(&format!("{name}/{entry}"))?;
+            if entry.is_some_and(|entry| entry.is_dir() && entry.dev() != directory.dev()) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Copies the Raft data into a new directory below `convene/archive`, and returns the path of
     /// this directory.
     pub fn copy_raft_to_archive(&self) -> Result<PathBuf, Error> {
-        Ok(self
-            .copy_raft_data(&format!("{ARCHIVE}/{}", unix_time()))?
-            .path)
+        let timestamp = self.unused_archive_timestamp()?;
+        Ok(self.copy_raft_data(&format!("{ARCHIVE}/{timestamp}"))?.path)
     }
 
     /// Creates a data directory at `name` with a copy of the Raft data. A partial copy is removed
@@ -413,14 +448,16 @@ impl DataDir {
             .map(|deleted| deleted.is_some())
     }
 
-    /// Renames a file or directory below the data directory, if it exists.
+    /// Durably renames a file or directory below the data directory, if it exists.
     pub fn rename(&self, name: &str, new_name: &str) -> Result<(), Error> {
-        if_exists(
-            self.resolve(name)
-                .and_then(|entry| entry.rename(&self.resolve(new_name)?)),
-        )
-        .map_err(self.error("rename", name))
-        .map(drop)
+        let rename = || {
+            let (entry, target) = (self.resolve(name)?, self.resolve(new_name)?);
+            entry.rename(&target)?;
+            target.directory.sync_all()
+        };
+        if_exists(rename())
+            .map_err(self.error("rename", name))
+            .map(drop)
     }
 
     /// Locks the data directory until the returned file is closed. Returns `None` if another

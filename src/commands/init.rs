@@ -73,13 +73,15 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
         if let Some(agent) = &agent {
             check_agent_container(&context, agent).await;
         }
-        let _prepared = prepare(&context).await?;
+        let prepared = prepare(&context).await?;
         stand_in::log_start_without_stand_in(&context.config);
-        info!(
-            role = ?context.config.role(),
-            file = %context.data.path.join(RENDERED_CONFIG).display(),
-            "wrote the agent's config"
-        );
+        if prepared.config.is_written {
+            info!(
+                role = ?context.config.role(),
+                file = %context.data.path.join(RENDERED_CONFIG).display(),
+                "wrote the agent's config"
+            );
+        }
         archive_log_if_at_risk(&context).await
     };
     match unless_terminated(&mut signals, preparation).await {

@@ -56,7 +56,7 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
         }
         return match prepare_start(&mut signals, &worker, &command).await? {
             Preparation::Done(prepared) | Preparation::Recovered(prepared) => Err(exec(
-                &command.words_with_final_argument(&prepared.config_argument),
+                &command.words_with_final_argument(&prepared.config.argument),
                 Launch::Prepared,
             )),
             Preparation::Exit(code) => Ok(code),

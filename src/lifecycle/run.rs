@@ -117,7 +117,7 @@ pub async fn prepare_start(
             "applying peers.json with a temporary agent, which may log that its gossip port is in use"
         );
         Ok(
-            match complete_recovery(context, &command, &prepared.config_argument).await? {
+            match complete_recovery(context, &command, &prepared.config.argument).await? {
                 RecoveryOutcome::Complete => Preparation::Recovered(prepared),
                 RecoveryOutcome::Failed(code) => Preparation::Exit(code.into()),
             },
@@ -226,7 +226,7 @@ async fn run_once(
         Preparation::Recovered(prepared) => (prepared, None),
         Preparation::Exit(code) => return Ok(AfterRun::Exit(code)),
     };
-    let argv = command.words_with_final_argument(&prepared.config_argument);
+    let argv = command.words_with_final_argument(&prepared.config.argument);
     let mut first_argv = argv.clone();
     if options.refuse_reads_until_ready {
         let facts = read_limit_facts(monitor, command, &prepared);

@@ -8,7 +8,7 @@
 //! 3. `decide` applies the rules. If the server must wait, it goes back to step 2.
 //! 4. `commit` records the start before the agent can act on it. If the server starts on its
 //!    snapshot, `missing_log` first gives it an empty log.
-//! 5. `snapshot` moves aside the snapshot of an interrupted restore.
+//! 5. `snapshot` removes the snapshot of an abandoned recovery or an interrupted restore.
 //! 6. `old_address` makes the peers' gossip accept a new address.
 //! 7. `promotion` records whether the server joins as a non-voter.
 //! 8. `delete_one_shot_files` deletes the `START_NOW` file, with which the operator forces a start,
@@ -56,9 +56,8 @@ use convene_rules::start::{
 use facts::observe;
 use nix::sys::signal::Signal;
 use progress::{LastResorts, WaitReporter};
-use render::write_config;
+use render::{RenderedConfig, write_config};
 use std::collections::BTreeSet;
-use std::ffi::OsString;
 use std::fs::{self, File};
 use std::net::IpAddr;
 use tokio::time::Instant;
@@ -66,12 +65,13 @@ use tracing::warn;
 
 /// The file in which Consul records when the server last ran.
 const SERVER_METADATA_FILE: &str = "server_metadata.json";
+const UNWRITABLE_VOLUME_FIX: &str =
+    "free space on the volume, or let the Pod's user write to it (runAsUser, fsGroup)";
 
 /// What the caller needs to launch the agent.
 #[derive(Debug)]
 pub struct Prepared {
-    /// The `-hcl=…` flag to append to the agent's command. It overrides all other flags and files.
-    pub config_argument: OsString,
+    pub config: RenderedConfig,
     /// Whether another server reported itself as the leader.
     pub has_other_leader: bool,
     /// The data directory lock, held until the agent has exited.
@@ -129,7 +129,7 @@ async fn prepare_server(context: &Context, lock: Option<File>) -> Result<Prepare
     let mut own_ips = context.config.own_addresses();
     own_ips.extend(address.ip.iter().chain(&address.service_ips));
     let (start, facts) = wait_for_start(context, &address, &own_ips).await?;
-    snapshot::move_conflicting_aside(context).await;
+    snapshot::remove_conflicting(context).await;
     node_id::warn_if_lost_or_overridden(&facts, start);
     // Skip the check if it cannot find anything, or if an API outage would delay the start.
     if facts.discovery.replicas.is_none()
@@ -165,7 +165,7 @@ async fn prepare_server(context: &Context, lock: Option<File>) -> Result<Prepare
     // A killed agent leaves its read limit behind. No agent loads that file unless it is set again.
     let _ = context.data.delete_file(READ_LIMIT);
     Ok(Prepared {
-        config_argument: write_config(context, start, &address, &facts.discovery).await?,
+        config: write_config(context, start, &address, &facts.discovery).await?,
         has_other_leader: facts.discovery.leader().is_some(),
         _lock: lock,
     })
@@ -382,7 +382,7 @@ async fn warn_about_data_loss(context: &Context, facts: &StartFacts<'_>) {
     context.events.warn(Reason::DataLost, &message).await;
 }
 
-/// Prepares a client, which starts immediately even if convene cannot write its files or find a
+/// Prepares a client, which starts immediately even if convene cannot write its state or find a
 /// server. That is safe, because a client cannot harm the cluster.
 async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
     let lock = context.data.try_lock().ok().flatten();
@@ -392,9 +392,8 @@ async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
         .or_else(|failure| handle_unwritable_volume(context, failure))?;
     node_id::delete_unused_file(context)?;
     delete_one_shot_files(context)?;
-    let config_argument = write_config(context, Rule::Client.start(), &address, &discovery).await?;
     Ok(Prepared {
-        config_argument,
+        config: write_config(context, Rule::Client.start(), &address, &discovery).await?,
         has_other_leader: false,
         _lock: lock,
     })
@@ -423,11 +422,9 @@ fn delete_one_shot_files(context: &Context) -> Result<(), Failure> {
 fn handle_unwritable_volume(context: &Context, error: impl Into<Failure>) -> Result<(), Failure> {
     let failure = error.into();
     if context.config.is_server() && !context.data.has_raft_log()? {
-        let fix =
-            "free space on the volume, or let the Pod's user write to it (runAsUser, fsGroup)";
         return Err(Failure::new(
             Reason::VolumeNotWritable,
-            format!("{failure}; {fix}"),
+            format!("{failure}; {UNWRITABLE_VOLUME_FIX}"),
         ));
     }
     warn!(

@@ -7,7 +7,7 @@ use super::{Advertise, Config, Container, Environment, Role, data_dir_of};
 use convene_consul::AgentClient;
 use convene_consul::config::command::AgentCommand;
 use convene_consul::config::source::Source;
-use convene_consul::config::{AgentConfig, SERF_PORT, SERVER_PORT};
+use convene_consul::config::{AgentConfig, LOG_STORE, SERF_PORT, SERVER_PORT};
 use convene_kubernetes::stateful_set::Ordinal;
 use convene_pod::{Agent, checks};
 
@@ -62,6 +62,10 @@ impl Resolved {
         {
             config.overrides.put("bootstrap_expect", 1.into());
             config.expect.get_or_insert(1);
+        }
+        // Likewise, only that container may have the flag with which Consul ignores a WAL.
+        if container.overrides.selects_bolt_db() {
+            config.overrides.put(LOG_STORE, "boltdb".into());
         }
         this
     }

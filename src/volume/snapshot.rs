@@ -50,9 +50,16 @@ impl DataDir {
             self.delete_directory(target)?;
             return Err(error);
         }
-        // Raft ignores a partial snapshot, so it never sees one that is half deleted.
-        self.rename(&snapshot, &format!("{snapshot}.tmp"))?;
-        self.delete_partial_snapshots();
+        self.delete_snapshot(&snapshot)
+    }
+
+    /// Deletes a snapshot's directory. It is first renamed to a partial snapshot, which Raft
+    /// ignores, so that Raft never sees it half deleted.
+    pub fn delete_snapshot(&self, snapshot: &str) -> Result<(), Error> {
+        let partial = format!("{snapshot}.tmp");
+        self.rename(snapshot, &partial)?;
+        // The next start deletes whatever remains.
+        let _ = self.delete_directory(&partial);
         Ok(())
     }
 

@@ -18,6 +18,18 @@ fn archive_keeps_the_state_file_in_place() {
 }
 
 #[test]
+fn repeated_archive_overwrites_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let data = DataDir::open(directory.path()).unwrap();
+    let archives = ["a", "b", "c"].map(|id| {
+        data.write(NODE_ID, id).unwrap();
+        data.archive().unwrap()
+    });
+    let ids = archives.map(|archive| fs::read_to_string(archive.join(NODE_ID)).unwrap());
+    assert_eq!(ids, ["a", "b", "c"]);
+}
+
+#[test]
 fn files_inherit_write_permissions_of_the_data_directory() {
     let directory = tempfile::tempdir().unwrap();
     let data = DataDir::open(directory.path()).unwrap();

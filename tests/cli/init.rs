@@ -108,6 +108,54 @@ fn unreadable_volume_is_not_treated_as_empty() {
     server.until_logged("DataDirUnusable");
 }
 
+/// The kubelet repeats only an init container that has failed.
+#[test]
+fn unwritable_config_fails_init_unless_the_earlier_file_has_the_same_address() {
+    for role in ["-server", "-server=false"] {
+        // Consul chooses a client's address.
+        let if_moved = if role == "-server" { 73 } else { 0 };
+        for (has_run, has_moved, code) in
+            [(false, false, 73), (true, true, if_moved), (true, false, 0)]
+        {
+            let mut server = fake("exit 7");
+            write_file(&server, "raft/raft.db", "data");
+            let command = agent_with(&server, &[role]);
+            if has_run {
+                assert_eq!(init(&mut server, &SINGLE_SERVER[1..], &command), 0);
+            }
+            if has_moved {
+                server.set("POD_IP", &new_ip().to_string());
+            }
+            fs::create_dir_all(server.data.join("convene/agent.json.new")).unwrap();
+            // The join list differs, so the file has to be written.
+            let discover = [&*format!("--discover=static:{}", new_ip())];
+            let case = format!("{role} {has_run} {has_moved}");
+            assert_eq!(init(&mut server, &discover, &command), code, "{case}");
+            assert_eq!(server.count("VolumeNotWritable"), 1, "{case}");
+            let log = server.log_since_start();
+            assert!(log.iter().all(|line| line["file"].is_null()), "{case}");
+            assert_eq!(server.run_to_exit(&discover, &command), 7, "{case}");
+        }
+    }
+}
+
+#[test]
+fn fresh_adoption_archives_what_a_volume_without_a_log_has_left() {
+    for (files, archives) in [(&["serf/local.snapshot"][..], 1), (&[], 0)] {
+        let (mut server, discover) = empty_server_with_running_leader();
+        let state = json!({"node_name": "other-1"});
+        write_file(&server, "convene/state.json", state.to_string());
+        for file in files {
+            write_file(&server, file, "alive: other-0 192.0.2.1:8301\n");
+        }
+        let (options, command) = ([&*discover, "--adopt-volume=fresh"], agent(&server));
+        assert_eq!(init(&mut server, &options, &command), 0);
+        assert!(!server.data.join("serf").exists());
+        assert_eq!(server.count("DataArchived"), archives);
+        assert_eq!(server.data.join("convene/archive").exists(), archives > 0);
+    }
+}
+
 #[test]
 fn missing_volume_is_an_error_in_a_pod() {
     let mut server = fake("");

@@ -1,12 +1,12 @@
 //! Gives `convene init` real volumes in which files were deleted, emptied or truncated. It must
 //! delete no Raft data, and never let a server bootstrap after it has moved such data aside.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use support::backup::Backup;
 use support::command::consul_binary;
 use support::fake_agent::{SINGLE_SERVER, agent, fake, write_file};
+use support::files::{Tree, read_tree};
 use support::server::LocalServer;
 use support::subcommands::spawn_init;
 
@@ -14,30 +14,14 @@ const SEED: u64 = 1;
 /// The number of cases that damage several files, in addition to those that damage one.
 const COMBINED_CASES: usize = 40;
 
-/// The content of each file, by its path in the data directory.
-type Volume = BTreeMap<PathBuf, Vec<u8>>;
-
 #[derive(Debug, Clone, Copy)]
 enum Damage {
     Deleted,
     TruncatedTo(usize),
 }
 
-fn read_volume(data: &Path) -> Volume {
-    let (mut volume, mut paths) = (Volume::new(), vec![data.to_owned()]);
-    while let Some(path) = paths.pop() {
-        if path.is_dir() {
-            paths.extend(fs::read_dir(path).unwrap().map(|it| it.unwrap().path()));
-        } else {
-            let name = path.strip_prefix(data).unwrap().to_owned();
-            volume.insert(name, fs::read(path).unwrap());
-        }
-    }
-    volume
-}
-
 /// Returns the volume of a killed single server that has written entries after its last snapshot.
-fn real_volume(store: &str, snapshots: usize) -> Volume {
+fn real_volume(store: &str, snapshots: usize) -> Tree {
     let mut server = LocalServer::new("consul-server-0");
     let store =
         format!(r#"-hcl=raft_logstore {{ backend = "{store}", wal {{ segment_size_mb = 1 }} }}"#);
@@ -54,7 +38,7 @@ fn real_volume(store: &str, snapshots: usize) -> Volume {
     }
     server.put("after", "x");
     server.kill();
-    read_volume(&server.data)
+    read_tree(&server.data)
 }
 
 fn damages(content: &[u8], random: &mut fastrand::Rng) -> [Damage; 3] {
@@ -66,7 +50,7 @@ fn damages(content: &[u8], random: &mut fastrand::Rng) -> [Damage; 3] {
     ]
 }
 
-fn cases(volume: &Volume) -> Vec<Vec<(&PathBuf, Damage)>> {
+fn cases(volume: &Tree) -> Vec<Vec<(&PathBuf, Damage)>> {
     let mut random = fastrand::Rng::with_seed(SEED);
     let mut cases = Vec::new();
     for (name, content) in volume {
@@ -87,7 +71,7 @@ fn cases(volume: &Volume) -> Vec<Vec<(&PathBuf, Damage)>> {
 }
 
 /// Returns the files of the complete snapshots, and the undamaged WAL segments with entries.
-fn data_files<'a>(damaged: &'a Volume, intact: &Volume) -> Vec<&'a PathBuf> {
+fn data_files<'a>(damaged: &'a Tree, intact: &Tree) -> Vec<&'a PathBuf> {
     let is_intact = |name: &Path| damaged.get(name) == intact.get(name);
     let is_data = |name: &&PathBuf| {
         if name.starts_with("raft/snapshots") {
@@ -104,7 +88,7 @@ fn is_segment(name: &Path) -> bool {
 }
 
 /// Starts `convene init`, and creates `start-now` if it waits. Returns whether it waited.
-fn prepare(server: &mut LocalServer, before: &Volume) -> bool {
+fn prepare(server: &mut LocalServer, before: &Tree) -> bool {
     let command = agent(server);
     spawn_init(server, &SINGLE_SERVER, &command);
     let waits = server.until("an exit or a wait", || {
@@ -121,7 +105,7 @@ fn prepare(server: &mut LocalServer, before: &Volume) -> bool {
 }
 
 /// Returns whether convene waited.
-fn assert_data_is_safe(intact: &Volume, case: &[(&PathBuf, Damage)]) -> bool {
+fn assert_data_is_safe(intact: &Tree, case: &[(&PathBuf, Damage)]) -> bool {
     let mut before = intact.clone();
     for (name, damage) in case {
         match damage {
@@ -138,7 +122,7 @@ fn assert_data_is_safe(intact: &Volume, case: &[(&PathBuf, Damage)]) -> bool {
     let was_refused = server.logged("NodeIdEmpty").or(server.logged("NodeIdLost"));
     assert!(code == 0 || was_refused.is_some(), "{case:?}");
 
-    let after = read_volume(&server.data);
+    let after = read_tree(&server.data);
     for (name, content) in before.iter().filter(|(name, _)| name.starts_with("raft")) {
         let is_kept = content.is_empty() || after.values().any(|other| other == content);
         assert!(is_kept, "{name:?} was deleted: {case:?}");

@@ -1,6 +1,7 @@
-//! Finds files in the repository, and checks the generated ones.
+//! Finds and reads files, and checks the generated ones in the repository.
 
 use crate::command::repository;
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -17,6 +18,21 @@ pub fn find(directory: &Path, suffixes: &[&str], found: &mut Vec<PathBuf>) {
             found.push(path);
         }
     }
+}
+
+/// The content of each file below a directory, by its relative path.
+pub type Tree = BTreeMap<PathBuf, Vec<u8>>;
+
+pub fn read_tree(directory: &Path) -> Tree {
+    let mut paths = Vec::new();
+    find(directory, &[""], &mut paths);
+    paths
+        .iter()
+        .map(|path| {
+            let name = path.strip_prefix(directory).unwrap().to_owned();
+            (name, fs::read(path).unwrap())
+        })
+        .collect()
 }
 
 /// Compares a generated file with the text that it should have. With `UPDATE=1`, writes the file

@@ -132,7 +132,8 @@ const PERSISTED_SETTINGS: &[&str] = &[
 ];
 
 /// The setting that selects how Consul stores its Raft log.
-const LOG_STORE: &str = "raft_logstore.backend";
+/// The setting that selects the Raft log store.
+pub const LOG_STORE: &str = "raft_logstore.backend";
 
 impl From<Map<String, Value>> for AgentConfig {
     fn from(values: Map<String, Value>) -> Self {

@@ -63,7 +63,7 @@ pub fn last_snapshot(data: &DataDir) -> Result<Option<String>, Error> {
 /// Whether the latest snapshot was built by `convene recover` from the entire log, so that Consul
 /// has no entries to replay.
 pub fn has_recovery_snapshot(data: &DataDir) -> Result<bool, Error> {
-    Ok(last_snapshot(data)?.is_some_and(|snapshot| is_recovery_snapshot(data, &snapshot)))
+    last_snapshot(data)?.map_or(Ok(false), |snapshot| is_recovery_snapshot(data, &snapshot))
 }
 
 /// Deletes the snapshots that `convene recover` built. This loses no data, because they were built
@@ -71,16 +71,14 @@ pub fn has_recovery_snapshot(data: &DataDir) -> Result<bool, Error> {
 pub fn delete_recovery_snapshots(data: &DataDir) -> Result<(), Error> {
     for name in data.entries(SNAPSHOTS)? {
         let snapshot = format!("{SNAPSHOTS}/{name}");
-        if is_recovery_snapshot(data, &snapshot) {
-            data.delete_directory(&snapshot)?;
+        if is_recovery_snapshot(data, &snapshot)? {
+            data.delete_snapshot(&snapshot)?;
         }
     }
     Ok(())
 }
 
-fn is_recovery_snapshot(data: &DataDir, snapshot: &str) -> bool {
-    data.path
-        .join(snapshot)
-        .join(RECOVERY_SNAPSHOT_FLAG_FILE)
-        .exists()
+/// Whether a recovery built the snapshot in this directory.
+pub fn is_recovery_snapshot(data: &DataDir, snapshot: &str) -> Result<bool, Error> {
+    data.exists(&format!("{snapshot}/{RECOVERY_SNAPSHOT_FLAG_FILE}"))
 }

@@ -16,7 +16,9 @@ use tracing::warn;
 pub async fn cancel_if_leader_exists(context: &Context) -> Result<(), Error> {
     // Never cancel on a volume that `convene recover --adopt` took over from another cluster,
     // because such a volume must not start without its `peers.json`.
-    if !peers_json::exists(&context.data)? || context.state().adopted {
+    if !peers_json::exists(&context.data)?
+        || context.data.state()?.is_some_and(|state| state.adopted)
+    {
         return Ok(());
     }
     // Query the leader after checking for the file: `convene recover` only runs without a leader,

@@ -220,8 +220,9 @@ fn write_volume(context: &Context, old: &VolumeRecord, new: &VolumeRecord) -> Re
             peers_json::write_single_peer(data, node_id, &context.config)?;
         }
         (true, false) => {
-            peers_json::delete_recovery_snapshots(data)?;
+            // The next start deletes a snapshot that an interruption leaves without `peers.json`.
             data.rename(PEERS_JSON, CANCELLED_PEERS_JSON)?;
+            peers_json::delete_recovery_snapshots(data)?;
         }
         _ => {}
     }

@@ -8,7 +8,7 @@ use crate::lifecycle::cluster::record::{
 };
 use crate::lifecycle::context::Context;
 use crate::settings::Container;
-use crate::volume::StateFile;
+use crate::volume::{self, StateFile};
 use convene_report::{Failure, Reason};
 use convene_rules::cluster::ledger::AgentStart;
 use convene_rules::cluster::marker::MarkerStatus;
@@ -27,9 +27,7 @@ pub(super) async fn record_start(
     facts: &StartFacts<'_>,
     address: &Advertised,
 ) -> Result<Decision, Failure> {
-    // Archive whatever remains without a log, so that the server really starts empty. The rules
-    // allow no bootstrap if that includes data.
-    if !facts.volume.has_data && context.data.has_nonempty_raft_dir()? {
+    if !facts.volume.has_data && must_archive_remains(context, start)? {
         archive(&context.data)?;
     }
     let agent_start = AgentStart {
@@ -60,6 +58,17 @@ pub(super) async fn record_start(
         Err(error) => return Err(error.into()),
     }
     Ok(Decision::Start(start))
+}
+
+/// Whether a volume without a log must be archived, so that the server really starts empty. The
+/// rules allow no bootstrap if its Raft files include data. Another server's volume is dangerous
+/// even without those, because the agent would rejoin the members that `serf` lists.
+fn must_archive_remains(context: &Context, start: StartPlan) -> Result<bool, volume::Error> {
+    if start.archive {
+        context.data.has_consul_state()
+    } else {
+        context.data.has_nonempty_raft_dir()
+    }
 }
 
 /// Records the start, and retries on write conflicts for as long as the start remains valid.

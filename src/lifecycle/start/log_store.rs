@@ -1,28 +1,43 @@
 //! Keeps the agent on the Raft log store that its volume already has.
 //!
-//! From 1.20 on, Consul gives a new volume a WAL. An older Consul ignores that WAL unless it is
-//! selected, and creates an empty `raft.db`, which every version then prefers. The server would
-//! lose all writes since its last snapshot, and still count as a server with data.
+//! From 1.20 on, Consul gives a new volume a WAL. Consul ignores that WAL if BoltDB is selected, as
+//! it is by default before 1.20, and creates an empty `raft.db`, which every version then prefers.
+//! The server would lose all writes since its last snapshot, and still count as a server with data.
 
 use crate::lifecycle::context::Context;
 use convene_consul::raft_files::StoreKind;
 use convene_report::{Failure, Reason};
 
+const HOW_TO_SWITCH: &str = "To switch to BoltDB, replace one server's disk at a time, because an \
+    empty volume gets the configured backend: docs/runbook.md#a-disk-or-node-is-permanently-lost";
+
 /// Whether convene must select the WAL. It does not if the volume has `raft.db` or no log, or if
-/// the user has chosen a backend. Config that convene cannot read is no reason to risk the log.
+/// the user has selected the WAL. Config that convene cannot read is no reason to risk the log.
+/// Fails if a flag that convene cannot override selects BoltDB.
 ///
-/// Call this after any archiving, so that an emptied volume gets Consul's default.
+/// Call this after any archiving, so that an emptied volume gets the user's choice.
 pub(super) async fn must_select_wal(context: &Context) -> Result<bool, Failure> {
+    let config = &context.config;
     if context.data.read_raft(StoreKind::of)? != Some(StoreKind::Wal) {
         return Ok(false);
     }
-    let agent = context.config.agent();
-    if agent.selects_bolt_db() {
-        let message = "raft_logstore.backend is boltdb, so Consul will ignore the Raft log in \
-                       raft/wal, and this server loses its writes since its last snapshot. To \
-                       change the backend, replace one server's disk at a time: \
-                       docs/runbook.md#a-disk-or-node-is-permanently-lost";
-        context.events.warn(Reason::RaftLogIgnored, message).await;
+    if config.overrides().selects_bolt_db() {
+        let message = format!(
+            "an agent flag sets raft_logstore.backend to boltdb, so Consul would ignore the Raft \
+             log in raft/wal, and lose the writes since its last snapshot. Remove that flag from \
+             the commands of both containers, or move the setting to a config file, which convene \
+             can override. {HOW_TO_SWITCH}"
+        );
+        return Err(Failure::new(Reason::SettingOverridden, message));
     }
-    Ok(!agent.selects_log_store())
+    if !config.agent().selects_bolt_db() {
+        return Ok(!config.agent().selects_log_store());
+    }
+    let message = format!(
+        "raft_logstore.backend is boltdb, but this server keeps using raft/wal, because Consul \
+         would otherwise ignore that Raft log and lose the writes since its last snapshot. \
+         {HOW_TO_SWITCH}"
+    );
+    context.events.warn(Reason::RaftLogIgnored, &message).await;
+    Ok(true)
 }

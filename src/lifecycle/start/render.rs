@@ -5,15 +5,15 @@
 //! files. `docs/reference/agent.md` lists the settings.
 
 use super::advertise::Advertised;
-use super::handle_unwritable_volume;
 use super::log_store::must_select_wal;
 use super::overrides::warn_about_overrides;
+use super::{UNWRITABLE_VOLUME_FIX, handle_unwritable_volume};
 use crate::lifecycle::context::Context;
 use crate::lifecycle::peers::hints;
-use crate::settings::Config;
+use crate::settings::{Config, Container};
 use crate::volume::RENDERED_CONFIG;
 use convene_network::dns::Host;
-use convene_report::{Failure, Reason};
+use convene_report::{Failure, Reason, error_chain};
 use convene_rules::discovery::Discovery;
 use convene_rules::start::{Rule, StartPlan};
 use serde_json::{Map, Value, json};
@@ -26,14 +26,23 @@ const JOIN_RETRY_INTERVAL: &str = "1s";
 /// How long the catalog keeps a failed client. Consul's default is 72 h.
 const RECONNECT_TIMEOUT: &str = "1h";
 
-/// Writes the rendered config, and returns the flag to append to the agent's command.
+/// The agent's rendered config.
+#[derive(Debug)]
+pub struct RenderedConfig {
+    /// The `-hcl=…` flag to append to the agent's command. It overrides all other flags and files.
+    pub argument: OsString,
+    /// Whether [`RENDERED_CONFIG`] was written too. On a full disk, it may be from an earlier start.
+    pub is_written: bool,
+}
+
+/// Renders the config, and writes it to the volume if possible.
 pub(super) async fn write_config(
     context: &Context,
     start: StartPlan,
     address: &Advertised,
     discovery: &Discovery,
-) -> Result<OsString, Failure> {
-    let Context { config, data, .. } = context;
+) -> Result<RenderedConfig, Failure> {
+    let config = &context.config;
     if start.rule == Rule::Bootstrap && start.bootstrap_expect.is_none() {
         warn!(
             reason = %Reason::ExpectUnknown,
@@ -56,6 +65,13 @@ pub(super) async fn write_config(
         }
     }
     let join_targets = discovery.join_list(config.serf_port());
+    let mut rendered = render(config, start.bootstrap_expect, address, &join_targets);
+    if config.is_server() && must_select_wal(context).await? {
+        rendered.insert("raft_logstore".to_owned(), json!({"backend": "wal"}));
+    }
+    let rendered = Value::Object(rendered);
+    warn_about_overrides(config.overrides(), &rendered);
+    let is_written = write_file(context, &rendered)?;
     info!(
         rule = ?start.rule,
         bootstrap_expect = start.bootstrap_expect,
@@ -64,15 +80,45 @@ pub(super) async fn write_config(
         "the agent can start now"
     );
     context.set_stable_address(address.has_stable_address);
-    let mut rendered = render(config, start.bootstrap_expect, address, &join_targets);
-    if config.is_server() && must_select_wal(context).await? {
-        rendered.insert("raft_logstore".to_owned(), json!({"backend": "wal"}));
+    Ok(RenderedConfig {
+        argument: format!("-hcl={rendered}").into(),
+        is_written,
+    })
+}
+
+/// Writes [`RENDERED_CONFIG`]. Returns false if that failed, but the agent can start all the same.
+fn write_file(context: &Context, rendered: &Value) -> Result<bool, Failure> {
+    let text = format!("{rendered:#}\n");
+    let Err(error) = context.data.write(RENDERED_CONFIG, &text) else {
+        return Ok(true);
+    };
+    // The kubelet repeats an init container only if it fails, so the agent would keep the wrong
+    // config even after the volume is writable again.
+    if context.config.container() == Container::Init && !is_earlier_file_usable(context, rendered) {
+        let message = format!(
+            "{}. The agent cannot start without that file, or with the one from its last start; \
+             {UNWRITABLE_VOLUME_FIX}",
+            error_chain(&error)
+        );
+        return Err(Failure::new(Reason::VolumeNotWritable, message));
     }
-    let rendered = Value::Object(rendered);
-    warn_about_overrides(config.overrides(), &rendered);
-    data.write(RENDERED_CONFIG, &format!("{rendered:#}\n"))
-        .or_else(|error| handle_unwritable_volume(context, error))?;
-    Ok(format!("-hcl={rendered}").into())
+    handle_unwritable_volume(context, error)?;
+    Ok(false)
+}
+
+/// Whether the file on the volume has the same address as `rendered`, and protects a WAL as well.
+fn is_earlier_file_usable(context: &Context, rendered: &Value) -> bool {
+    let Some(earlier) = read_file(context) else {
+        return false;
+    };
+    let is_same = |key: &str| earlier.get(key) == rendered.get(key);
+    is_same("advertise_addr")
+        && (is_same("raft_logstore") || !context.config.agent().selects_bolt_db())
+}
+
+/// Reads the config that was last rendered on this volume. `None` if it is missing or unreadable.
+pub(super) fn read_file(context: &Context) -> Option<Value> {
+    serde_json::from_str(&context.data.read(RENDERED_CONFIG).ok()??).ok()
 }
 
 /// Builds the config. Without `bootstrap_expect`, a server joins an existing cluster. Without an IP

@@ -1,13 +1,14 @@
-//! Moves aside the snapshot of an interrupted restore, according to [its
+//! Removes the snapshot of an interrupted restore or an abandoned recovery, according to [its
 //! rules](convene_rules::start::snapshot).
 
-use crate::lifecycle::cluster::peers_json;
+use crate::lifecycle::cluster::peers_json::{self, SNAPSHOTS};
 use crate::lifecycle::context::Context;
 use crate::volume::{self, DataDir, MOVED_SNAPSHOT};
-use convene_consul::raft_files::{LogStore, Snapshot, StoreKind};
+use convene_consul::raft_files::{LogStore, Snapshot};
 use convene_report::log::LogRateLimiter;
 use convene_report::{Reason, error_chain};
 use convene_rules::start::snapshot::{Conflict, conflict, log_is_complete};
+use std::error::Error;
 use std::io::ErrorKind;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -17,34 +18,41 @@ use tracing::{info, warn};
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Moves the newest snapshot aside for as long as it conflicts with the Raft log. Two snapshots can
+/// Removes the newest snapshot for as long as it conflicts with the Raft log. Two snapshots can
 /// conflict if two restores were interrupted without convene.
-pub(super) async fn move_conflicting_aside(context: &Context) {
+pub(super) async fn remove_conflicting(context: &Context) {
+    if let Err(error) = try_remove_conflicting(context).await {
+        warn!(
+            reason = %Reason::SnapshotNotChecked,
+            "skipping the check for an interrupted restore or recovery: {}", error_chain(&*error)
+        );
+    }
+}
+
+async fn try_remove_conflicting(context: &Context) -> Result<(), Box<dyn Error>> {
     let Context { data, events, .. } = context;
-    let has_no_snapshot = Snapshot::list(&data.path).is_ok_and(|list| list.is_empty());
-    if has_no_snapshot || !matches!(peers_json::exists(data), Ok(false)) {
-        return;
+    if data.read_raft(Snapshot::list)?.is_empty() || peers_json::exists(data)? {
+        return Ok(());
     }
     // This keeps the store locked until the snapshots have been moved.
     let store = match open_when_unlocked(data).await {
-        Ok(store) => store,
-        Err(error) if error.kind() == ErrorKind::NotFound => return,
-        Err(error) => {
-            warn!(
-                reason = %Reason::SnapshotNotChecked,
-                "skipping the check for an interrupted restore: {}", error_chain(&error)
-            );
-            return;
-        }
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        store => store?,
     };
-    if context.config.agent().selects_bolt_db() && store.kind == StoreKind::Wal {
-        return;
-    }
     let mut has_moved_one = false;
-    while let Some((name, conflict)) = find_conflict(data, &store) {
+    while let Some((name, conflict)) = find_conflict(data, &store)? {
         let evidence = match conflict {
             Conflict::WalEndsEarlier => "the server stopped before it had loaded that snapshot",
             Conflict::LaterTerm => "the cluster has continued without that snapshot",
+            Conflict::AbandonedRecovery => {
+                data.delete_snapshot(&format!("{SNAPSHOTS}/{name}"))?;
+                let message = format!(
+                    "deleted {SNAPSHOTS}/{name}, because the recovery that built it was \
+                     interrupted or cancelled. The server starts with its Raft log"
+                );
+                events.warn(Reason::RecoveryVoid, &message).await;
+                continue;
+            }
         };
         // Only the first snapshot replaces those of an earlier start.
         let target = if has_moved_one {
@@ -60,7 +68,7 @@ pub(super) async fn move_conflicting_aside(context: &Context) {
                 error_chain(&error)
             );
             events.warn(Reason::VolumeNotWritable, &message).await;
-            return;
+            return Ok(());
         }
         has_moved_one = true;
         let message = format!(
@@ -69,6 +77,7 @@ pub(super) async fn move_conflicting_aside(context: &Context) {
         );
         events.warn(Reason::SnapshotMovedAside, &message).await;
     }
+    Ok(())
 }
 
 /// Opens the log store, and waits up to [`LOCK_TIMEOUT`] if it is locked.
@@ -90,15 +99,36 @@ async fn open_when_unlocked(data: &DataDir) -> Result<LogStore, volume::Error> {
     }
 }
 
-/// Returns the name of the newest snapshot, if the server must and can start without it.
-fn find_conflict(data: &DataDir, store: &LogStore) -> Option<(String, Conflict)> {
-    let mut snapshots = Snapshot::list(&data.path).ok()?.into_iter();
-    let (newest, previous) = (snapshots.next()?, snapshots.next());
+/// Returns the name of the newest snapshot, if the server must and can start without it. Fails if
+/// a read error or damage leaves that unknown.
+fn find_conflict(
+    data: &DataDir,
+    store: &LogStore,
+) -> Result<Option<(String, Conflict)>, Box<dyn Error>> {
+    let mut snapshots = data.read_raft(Snapshot::list)?.into_iter();
+    let (Some(newest), previous) = (snapshots.next(), snapshots.next()) else {
+        return Ok(None);
+    };
     let (_, index) = newest.position;
-    let conflict = conflict(newest.position, store.last_entry_up_to(index)?, store.kind)?;
+    let Some(entry) = store.last_entry_up_to(index)? else {
+        return Ok(None);
+    };
+    let directory = format!("{SNAPSHOTS}/{}", newest.name);
+    let conflict = if peers_json::is_recovery_snapshot(data, &directory)? {
+        Conflict::AbandonedRecovery
+    } else if let Some(conflict) = conflict(newest.position, entry, store.kind) {
+        conflict
+    } else {
+        return Ok(None);
+    };
     // An ordinary start has returned by now, so it never reads the whole log or a snapshot.
-    let previous_position = previous.as_ref().map(|snapshot| snapshot.position);
-    let has_all_data = log_is_complete(&store.verified_range()?, previous_position)
-        && previous.is_none_or(|snapshot| snapshot.is_intact());
-    has_all_data.then_some((newest.name, conflict))
+    let log = store.verified_range();
+    let log = log.ok_or("the Raft log is unreadable or damaged")?;
+    if !log_is_complete(&log, previous.as_ref().map(|snapshot| snapshot.position)) {
+        return Ok(None);
+    }
+    if let Some(previous) = previous.filter(|snapshot| !snapshot.is_intact()) {
+        return Err(format!("raft/snapshots/{} is unreadable or damaged", previous.name).into());
+    }
+    Ok(Some((newest.name, conflict)))
 }

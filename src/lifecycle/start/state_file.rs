@@ -1,12 +1,12 @@
 //! Replaces a damaged state file, if [the rules](may_replace) allow it.
 
+use super::render;
 use crate::lifecycle::context::Context;
-use crate::volume::{DAMAGED_STATE, RENDERED_CONFIG};
+use crate::volume::DAMAGED_STATE;
 use convene_report::{Failure, Reason};
 use convene_rules::start::StartFacts;
 use convene_rules::start::state_file::may_replace;
 use convene_rules::volume::STATE;
-use serde_json::Value;
 
 /// Moves a damaged state file aside, if that is safe. A later startup step writes a new one.
 pub(super) async fn replace_if_safe(
@@ -41,7 +41,6 @@ pub(super) async fn replace_if_safe(
 
 /// Returns the node name from the config last rendered on this volume.
 fn last_node_name(context: &Context) -> Option<String> {
-    let rendered = context.data.read(RENDERED_CONFIG).ok()??;
-    let rendered: Value = serde_json::from_str(&rendered).ok()?;
+    let rendered = render::read_file(context)?;
     Some(rendered.get("node_name")?.as_str()?.to_owned())
 }

@@ -9,29 +9,42 @@ use support::fake_agent::{
 };
 use support::http::{accept, serve};
 use support::mock_agent::{healthy, serve_agent};
-use support::server::new_ip;
+use support::server::{LocalServer, new_ip};
 use support::stateful_set::single_server;
 use support::subcommands::init;
 use support::wait::{in_parallel, runtime};
 
-const WAL: &str = "raft/wal/wal-meta.db";
+const WAL: [&str; 2] = ["raft/wal/wal-meta.db", "raft/wal/1.wal"];
 const BOLT: &str = "raft/raft.db";
+const SELECT_BOLT: &str = r#"raft_logstore { backend = "boltdb" }"#;
+
+/// Writes a config file that selects BoltDB, and returns the flag that loads it.
+fn bolt_config_file(server: &LocalServer) -> String {
+    let file = server.file("bolt.hcl");
+    std::fs::write(&file, SELECT_BOLT).unwrap();
+    format!("-config-file={}", file.display())
+}
 
 #[test]
-fn wal_is_selected_only_if_it_is_the_only_log_and_the_user_chose_no_backend() {
-    let bolt = r#"-hcl=raft_logstore { backend = "boltdb" }"#;
+fn wal_is_selected_if_it_is_the_only_log() {
+    let files = LocalServer::new("files");
+    let bolt = &*bolt_config_file(&files);
     let wal = r#"-hcl=raft_logstore { backend = "wal" }"#;
     let tuning = "-hcl=raft_logstore { wal { segment_size_mb = 8 } }";
+    let both = &[WAL[0], WAL[1], BOLT][..];
     for (files, flags, is_selected, warnings) in [
-        (&[WAL][..], &[][..], true, 0),
-        (&[WAL], &[tuning], true, 0),
-        (&[WAL], &["-config-file=/in/another/container.hcl"], true, 0),
-        (&[WAL], &[wal], false, 0),
-        (&[WAL], &[bolt], false, 1),
-        (&[WAL, BOLT], &[], false, 0),
-        (&[WAL, BOLT], &[bolt], false, 0),
+        (&WAL[..], &[][..], true, 0),
+        (&WAL, &[tuning], true, 0),
+        (&WAL, &["-config-file=/in/another/container.hcl"], true, 0),
+        (&WAL, &[wal], false, 0),
+        (&WAL, &[bolt], true, 1),
+        (both, &[], false, 0),
+        (both, &[bolt], false, 0),
         (&[BOLT], &[], false, 0),
         (&[], &[], false, 0),
+        (&[], &[bolt], false, 0),
+        // Without its segments, this is not a log, so the start archives it.
+        (&WAL[..1], &[bolt], false, 0),
     ] {
         let mut server = fake("");
         for file in files {
@@ -47,6 +60,44 @@ fn wal_is_selected_only_if_it_is_the_only_log_and_the_user_chose_no_backend() {
         }
         assert_eq!(server.count("RaftLogIgnored"), 2 * warnings, "{flags:?}");
     }
+}
+
+#[test]
+fn init_fails_if_a_flag_would_make_consul_ignore_the_wal() {
+    let flag = &*format!("-hcl={SELECT_BOLT}");
+    for (init_flags, files, code) in [
+        (&[flag][..], &WAL[..], 64),
+        (&[], &WAL, 64),
+        (&[flag], &[BOLT], 0),
+        (&[flag], &[], 0),
+    ] {
+        let (kubernetes, mut server) = single_server();
+        let rendered = "-config-file=/data/convene/agent.json";
+        let container = json!({"name": "consul", "command": ["consul", "agent", flag, rendered]});
+        let pod = json!({"spec": {"containers": [container]}});
+        kubernetes.apply("pods/consul-server-0", pod);
+        for file in files {
+            write_file(&server, file, "log");
+        }
+        let command = agent_with(&server, init_flags);
+        assert_eq!(init(&mut server, &[], &command), code, "{files:?}");
+        let advice = server.count_mentioning("SettingOverridden", "raft_logstore");
+        assert_eq!(advice, usize::from(code != 0), "{files:?}");
+    }
+}
+
+#[test]
+fn init_fails_if_it_cannot_write_the_config_that_keeps_the_wal() {
+    let mut server = fake("");
+    let command = agent(&server);
+    assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
+    for file in WAL {
+        write_file(&server, file, "log");
+    }
+    std::fs::create_dir(server.data.join("convene/agent.json.new")).unwrap();
+    assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
+    let command = agent_with(&server, &[&bolt_config_file(&server)]);
+    assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 73);
 }
 
 #[test]

@@ -227,7 +227,8 @@ fn restore_saves_its_snapshot_before_it_empties_the_wal() {
         assert!(snapshot.is_intact());
         let store = LogStore::open(&server.data).unwrap();
         let (_, index) = snapshot.position;
-        (index, store.last_entry_up_to(index), store.verified_range())
+        let entry = store.last_entry_up_to(index).unwrap();
+        (index, entry, store.verified_range())
     };
     let mut server = started("server", &FLAGS);
     let backup = Backup::save(&server);

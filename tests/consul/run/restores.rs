@@ -326,13 +326,16 @@ fn all_snapshots_that_one_start_moves_are_kept() {
 
 #[test]
 #[ignore = "needs consul"]
-fn leftover_wal_is_no_evidence_if_the_config_selects_bolt() {
+fn wal_is_checked_and_kept_although_the_config_selects_bolt() {
     let mut server = interrupted_single_server();
-    for (store, moved) in [(BOLT, 0), (WAL, 1)] {
-        let command = server.consul(&consul_binary(), &["-server", store]);
-        assert_eq!(init(&mut server, &SINGLE_SERVER, &command), 0);
-        assert_eq!(server.count(MOVED), moved, "{store}");
-    }
+    let command = server.consul(&consul_binary(), &["-server", BOLT]);
+    server.run(&SINGLE_SERVER, &command);
+    server.until_logged("Ready");
+    assert_eq!(
+        (server.count(MOVED), server.count("RaftLogIgnored")),
+        (1, 1)
+    );
+    assert!(!server.data.join("raft/raft.db").exists());
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! Reads bbolt databases: the log store `raft/raft.db`, and the WAL's `wal-meta.db`.
 
 use super::log::{LogEntry, MAX_SIZE};
-use crate::LogPosition;
 use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -43,23 +42,32 @@ pub fn read_log(file: &File, start: u64, visit: &mut impl FnMut(LogEntry)) -> Op
     is_intact.then_some(())
 }
 
-/// Returns the position of the last log entry whose index is at most `index`. Reads one page for
-/// each level of the tree. `None` if there is no such entry, or if it is unreadable.
-pub fn last_entry_up_to(file: &File, index: u64) -> Option<LogPosition> {
+/// Calls `visit` for the last log entry whose index is at most `index`, if there is one. Reads one
+/// page for each level of the tree. Returns `None` if one of them or the entry is corrupt.
+pub fn read_last_entry_up_to(
+    file: &File,
+    index: u64,
+    visit: &mut impl FnMut(LogEntry),
+) -> Option<()> {
     let (mut database, mut page) = Database::open_bucket(file, 0, LOG_BUCKET)?;
     let limit = index.to_be_bytes();
     while read_le::<2>(&page, 8)? == BRANCH_PAGE {
         let mut children = children(&page)?.into_iter();
-        let (_, child) = children.rfind(|(first_key, _)| *first_key <= &limit[..])?;
+        let Some((_, child)) = children.rfind(|(first_key, _)| *first_key <= &limit[..]) else {
+            return Some(());
+        };
         page = database.page(child)?;
     }
     let mut last = None;
     database.walk(page, &mut |key, value| {
         if key <= &limit[..] {
-            last = decode_entry(value).map(|entry| entry.position());
+            last = Some(value.to_vec());
         }
     })?;
-    last
+    if let Some(value) = last {
+        visit(decode_entry(&value)?);
+    }
+    Some(())
 }
 
 /// Returns the value of a key in a top-level bucket.

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 /// The file of the BoltDB log store, relative to the data directory.
 pub(super) const BOLT_DB: &str = "raft/raft.db";
-const WAL: &str = "raft/wal";
+pub(super) const WAL: &str = "raft/wal";
 const SNAPSHOTS: &str = "raft/snapshots";
 
 /// The Raft files, keyed by their path relative to the data directory, such as `raft/raft.db`.
@@ -93,33 +93,42 @@ impl Files {
     /// Returns the WAL's segment files. Their names start with the index of their first entry, so
     /// they are in log order.
     pub(super) fn segments(&self) -> impl Iterator<Item = (&PathBuf, &ByteRange)> {
-        self.0.iter().filter(|(name, _)| {
-            name.parent() == Some(Path::new(WAL))
-                && name.extension().is_some_and(|extension| extension == "wal")
-        })
+        self.0
+            .iter()
+            .filter(|(name, _)| name.parent() == Some(Path::new(WAL)) && wal::is_segment(name))
     }
 
-    /// Returns the directory and metadata of the snapshot that Consul would load.
+    /// Returns the directory and metadata of the snapshot that Consul would load. Like Consul, skips
+    /// a snapshot whose metadata is unreadable.
     pub(super) fn newest_snapshot(&self) -> Option<(&Path, SnapshotMeta)> {
         self.snapshots()
+            .filter_map(Result::ok)
             .max_by_key(|(_, meta)| (meta.term, meta.index))
     }
 
-    /// Returns the directory and metadata of each snapshot that Consul would try to load.
-    pub(super) fn snapshots(&self) -> impl Iterator<Item = (&Path, SnapshotMeta)> {
-        self.0
-            .iter()
-            .filter(|(name, _)| name.ends_with("meta.json"))
-            .filter_map(|(name, file)| {
-                let meta = serde_json::from_reader(BufReader::new(file.open().ok()?)).ok()?;
-                Some((name.parent()?, meta))
-            })
-            // Skip incomplete snapshots, whose directories end in `.tmp`.
-            .filter(|(directory, _)| {
-                directory
-                    .extension()
-                    .is_none_or(|extension| extension != "tmp")
-            })
+    /// Returns the directory and metadata of each snapshot that Consul would try to load, or the
+    /// error from reading its `meta.json`. Skips a snapshot if that file is missing or corrupt.
+    pub(super) fn snapshots(&self) -> impl Iterator<Item = io::Result<(&Path, SnapshotMeta)>> {
+        self.0.iter().filter_map(|(name, file)| {
+            let directory = name.parent()?;
+            // The directory of an incomplete snapshot ends in `.tmp`.
+            if !name.ends_with("meta.json") || directory.extension() == Some("tmp".as_ref()) {
+                return None;
+            }
+            let meta = read_snapshot_meta(file).map_err(in_file(name));
+            Some(meta.transpose()?.map(|meta| (directory, meta)))
+        })
+    }
+}
+
+/// Reads a snapshot's `meta.json`. `None` if the file is gone or does not parse.
+fn read_snapshot_meta(file: &ByteRange) -> io::Result<Option<SnapshotMeta>> {
+    let Some(file) = if_exists(file.open())? else {
+        return Ok(None);
+    };
+    match serde_json::from_reader(BufReader::new(file)) {
+        Err(error) if error.is_io() => Err(error.into()),
+        meta => Ok(meta.ok()),
     }
 }
 

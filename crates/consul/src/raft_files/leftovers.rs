@@ -27,10 +27,14 @@ pub struct LeftoverSnapshot {
 impl Leftovers {
     /// Reads a data directory that has [no log store](super::StoreKind::of). Returns `None` if it
     /// holds no data. Reads only metadata and one entry of each segment.
+    ///
+    /// # Errors
+    /// Fails if any of those is unreadable, because the volume may then hold more data.
     pub fn read(data_dir: &Path) -> io::Result<Option<Self>> {
         let files = Files::in_data_dir(data_dir)?;
-        let snapshot = files
-            .snapshots()
+        let snapshots: Vec<_> = files.snapshots().collect::<io::Result<_>>()?;
+        let snapshot = snapshots
+            .into_iter()
             .filter(|(directory, meta)| {
                 let state = files.0.get(&directory.join("state.bin"));
                 state.is_some_and(|state| state.length == meta.size)

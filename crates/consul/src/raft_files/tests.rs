@@ -306,6 +306,7 @@ fn only_complete_snapshots_and_segments_with_entries_are_leftovers() {
         ("a truncated newer one", [snapshot("snapshots/2-10-2", 10, "da"), older.clone()].concat(), Some((Some(9), false))),
         ("no state.bin", older[..1].to_vec(), None),
         ("no meta.json", older[1..].to_vec(), None),
+        ("a corrupt meta.json", [file("snapshots/2-9-1/meta.json", "{".into()), older[1..].to_vec()].concat(), None),
         ("an unfinished snapshot", snapshot("snapshots/2-9-1.tmp", 9, "data"), None),
         ("an archived snapshot", snapshot("snapshots/convene-archive/1/2-9-1", 9, "data"), None),
         ("a segment", file("wal/1.wal", entries.clone()), Some((None, true))),
@@ -319,6 +320,24 @@ fn only_complete_snapshots_and_segments_with_entries_are_leftovers() {
         let actual = leftovers.map(|it| (it.snapshot.map(|it| it.position.1), it.has_wal_entries));
         assert_eq!(actual, expected, "{case}");
     }
+}
+
+/// Consul skips such a snapshot too.
+#[test]
+fn unreadable_old_snapshot_does_not_prevent_a_recovery() {
+    let meta = json!({"Term": 2, "Index": 9, "Configuration": raft_configuration("own")});
+    let volume = create_volume(&[("snapshots/2-9-2/meta.json", meta.to_string().into())]);
+    let mut files = Files::in_data_dir(volume.path()).unwrap();
+    // A directory can be opened, but not read.
+    let unreadable = ByteRange {
+        file: volume.path().to_owned(),
+        start: 0,
+        length: 100,
+    };
+    let name = "raft/snapshots/2-5-1/meta.json";
+    files.0.insert(name.into(), unreadable);
+    assert_eq!(files.snapshots().filter(Result::is_err).count(), 1);
+    assert_eq!(Replay::from_files(&files).unwrap().snapshot, 9);
 }
 
 fn replay_of(files: &[(&str, Vec<u8>)]) -> Replay {

@@ -63,6 +63,11 @@ enum Frame {
     Damaged,
 }
 
+/// Whether a file in the WAL's directory is named like a segment.
+pub fn is_segment(file: &Path) -> bool {
+    file.extension().is_some_and(|extension| extension == "wal")
+}
+
 /// Returns the segments that `wal-meta.db` lists, in log order. `None` if that file is corrupt.
 pub fn segments(meta: &File) -> Option<Vec<Segment>> {
     let meta: Meta = serde_json::from_slice(&bolt::value(meta, b"wal-meta", b"m")?).ok()?;

@@ -7,6 +7,11 @@
 //! while it installs the leader's snapshot leaves the same files. In both cases the log is intact,
 //! so the server can start without that snapshot, and keeps its vote.
 //!
+//! A recovery builds a snapshot of the whole log before it writes `peers.json`. If the recovery is
+//! interrupted or cancelled, that snapshot can remain. The server would then serve the uncommitted
+//! writes in it, which its peers lack. If Consul applies the recovery instead, it writes a newer
+//! snapshot of its own, and empties the log.
+//!
 //! The snapshot must stay:
 //!
 //! - after a completed restore, snapshot installation or recovery. A WAL then has no entry up to
@@ -14,7 +19,6 @@
 //! - if a BoltDB log merely ends below the snapshot. BoltDB keeps its old entries, so the server
 //!   may have acknowledged that snapshot.
 //! - unless the previous snapshot and the log are intact and together hold all data.
-//! - if the config selects BoltDB and only a WAL exists. Consul ignores that leftover WAL.
 //! - while `peers.json` exists, or while another agent uses the volume.
 //!
 //! With BoltDB, the conflict therefore shows only at the start after next, and only if the server
@@ -33,6 +37,8 @@ pub enum Conflict {
     WalEndsEarlier,
     /// The snapshot covers the index of an entry from a later term, which it cannot contain.
     LaterTerm,
+    /// A recovery built the snapshot, but has no `peers.json`, and the log was never emptied.
+    AbandonedRecovery,
 }
 
 /// Compares a snapshot with `entry`, the last log entry up to the snapshot's index. Terms never

@@ -89,7 +89,7 @@ fn bolt_log_is_searched_and_read_after_its_last_gap() {
     let volume = create_volume(&[("raft.db", bolt_log(&log))]);
     let store = LogStore::open(volume.path()).unwrap();
     assert_eq!(store.kind, StoreKind::BoltDb);
-    let found = [1, 2, 3, 299, 300, 999].map(|index| store.last_entry_up_to(index));
+    let found = [1, 2, 3, 299, 300, 999].map(|index| store.last_entry_up_to(index).unwrap());
     let expected = [log[0], log[1], log[2], log[3], log[4]].map(Some);
     assert_eq!((found[0], &found[1..]), (None, &expected[..]));
     assert_eq!(store.verified_range(), Some(300..=301));
@@ -101,7 +101,8 @@ fn bolt_search_reads_only_one_leaf_but_verification_reads_all() {
     bytes[4 * PAGE_SIZE..5 * PAGE_SIZE].fill(0xff);
     let volume = create_volume(&[("raft.db", bytes)]);
     let store = LogStore::open(volume.path()).unwrap();
-    assert_eq!(store.last_entry_up_to(3), Some((2, 3)));
+    assert_eq!(store.last_entry_up_to(3).unwrap(), Some((2, 3)));
+    assert!(store.last_entry_up_to(2).is_err());
     assert_eq!(store.verified_range(), None);
 }
 
@@ -119,7 +120,7 @@ fn wal_omits_the_entries_that_raft_has_deleted() {
     let store = LogStore::open(volume.path()).unwrap();
     assert_eq!(store.kind, StoreKind::Wal);
     assert_eq!(
-        [1, 3, 4, 9].map(|index| store.last_entry_up_to(index)),
+        [1, 3, 4, 9].map(|index| store.last_entry_up_to(index).unwrap()),
         [None, Some((1, 3)), Some((2, 4)), Some((2, 5))]
     );
     assert_eq!(store.verified_range(), Some(2..=5));
@@ -130,7 +131,7 @@ fn unlisted_segments_are_not_part_of_the_wal() {
     let files = [(1, segment(&[(1, 1), (1, 2)])), (3, segment(&[]))];
     let volume = wal(&[[3, 3, 0]], &files);
     let store = LogStore::open(volume.path()).unwrap();
-    assert_eq!(store.last_entry_up_to(9), None);
+    assert_eq!(store.last_entry_up_to(9).unwrap(), None);
     assert_eq!(store.verified_range(), None);
 }
 
@@ -138,7 +139,8 @@ fn unlisted_segments_are_not_part_of_the_wal() {
 fn wal_search_reads_only_one_segment_but_verification_reads_all() {
     let volume = wal(&[[1, 1, 2], [3, 3, 0]], &[(3, segment(&[(2, 3)]))]);
     let store = LogStore::open(volume.path()).unwrap();
-    assert_eq!(store.last_entry_up_to(3), Some((2, 3)));
+    assert_eq!(store.last_entry_up_to(3).unwrap(), Some((2, 3)));
+    assert!(store.last_entry_up_to(2).is_err());
     assert_eq!(store.verified_range(), None);
 }
 
@@ -148,7 +150,7 @@ fn any_damage_fails_the_verification_of_a_wal() {
     let intact = segment(&[(1, 1), (1, 2), (1, 3)]);
     let verify = |bytes: Vec<u8>, max_index: u64| {
         let volume = wal(&[[1, 1, max_index]], &[(1, bytes)]);
-        LogStore::open(volume.path()).unwrap().verified_range()
+        LogStore::open(volume.path()).ok()?.verified_range()
     };
     assert_eq!(verify(intact.clone(), 0), Some(1..=3));
     assert_eq!(verify(intact.clone(), 4), None);
@@ -185,12 +187,40 @@ fn database_of_zero_bytes_is_no_log() {
     const META: &str = "wal/wal-meta.db";
     for (files, expected) in [
         (&[("raft.db", "")][..], None),
-        (&[(META, "")], None),
-        (&[("raft.db", ""), (META, "log")], None),
+        (&[(META, ""), ("wal/1.wal", "log")], None),
+        (
+            &[("raft.db", ""), (META, "log"), ("wal/1.wal", "log")],
+            None,
+        ),
         (&[("raft.db", "log"), (META, "")], Some(StoreKind::BoltDb)),
     ] {
         let files = Vec::from_iter(files.iter().map(|(name, text)| (*name, Vec::from(*text))));
         let kind = StoreKind::of(create_volume(&files).path()).unwrap();
         assert_eq!(kind, expected, "{files:?}");
     }
+}
+
+#[test]
+fn wal_without_a_segment_is_no_log() {
+    let (entries, rotated) = (segment(&[(1, 1)]), [[1, 1, 1], [2, 2, 0]]);
+    #[rustfmt::skip]
+    let cases = [
+        ("all were deleted", vec![], None),
+        ("all were emptied", vec![(1, vec![]), (2, vec![])], None),
+        ("one is preallocated", vec![(2, segment(&[]))], Some(StoreKind::Wal)),
+        ("a crash preceded the next one", vec![(1, entries.clone())], Some(StoreKind::Wal)),
+        ("a crash left the next one empty", vec![(1, entries), (2, vec![])], Some(StoreKind::Wal)),
+    ];
+    for (case, files, expected) in cases {
+        let kind = StoreKind::of(wal(&rotated, &files).path()).unwrap();
+        assert_eq!(kind, expected, "{case}");
+    }
+}
+
+#[test]
+fn wal_of_a_running_agent_is_a_log_even_between_two_segments() {
+    let volume = wal(&[[1, 1, 0]], &[]);
+    let agent = File::open(volume.path().join("raft/wal/wal-meta.db")).unwrap();
+    agent.lock().unwrap();
+    assert_eq!(StoreKind::of(volume.path()).unwrap(), Some(StoreKind::Wal));
 }
