@@ -1,5 +1,6 @@
 //! Tests `convene recover` against mock agents and a mock Kubernetes API.
 
+mod failures;
 mod fencing;
 
 use serde_json::{Value, json};
@@ -24,7 +25,7 @@ const MARKER: &str = "configmaps/consul-server-cluster";
 
 /// Returns three stopped servers of one StatefulSet. Their volumes hold the data of one cluster,
 /// with the node IDs "0", "1" and "2".
-fn three_stopped_servers() -> (Kubernetes, [LocalServer; 3]) {
+pub fn three_stopped_servers() -> (Kubernetes, [LocalServer; 3]) {
     let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
     let mut servers = [0, 1, 2].map(|number| LocalServer::new(&format!("consul-server-{number}")));
     let ips = servers.each_ref().map(|server| server.ip);
@@ -54,7 +55,7 @@ fn three_stopped_servers() -> (Kubernetes, [LocalServer; 3]) {
 }
 
 /// Writes the state file of a server that was in a cluster. `change` replaces or adds fields.
-fn write_state(server: &LocalServer, change: Value) {
+pub fn write_state(server: &LocalServer, change: Value) {
     let mut state = json!({
         "node_name": server.name, "namespace": NAMESPACE, "stateful_set": "consul-server", "server": true,
         "claim_uid": format!("data-{}", server.name), "in_cluster": true, "outlives_pod": true, "server_port": 8300,
@@ -68,7 +69,7 @@ fn write_state(server: &LocalServer, change: Value) {
 }
 
 /// Returns the responses of an agent that has data but no leader, keyed by HTTP API path.
-fn leaderless(server: &LocalServer, last_log_index: u32) -> Value {
+pub fn leaderless(server: &LocalServer, last_log_index: u32) -> Value {
     json!({
         "/v1/status/leader": "",
         "/v1/status/peers": [format!("{}:8300", server.ip)],
@@ -79,7 +80,7 @@ fn leaderless(server: &LocalServer, last_log_index: u32) -> Value {
     })
 }
 
-const BOTH_PEERS_STOPPED: &str = "--stopped=consul-server-1,consul-server-2";
+pub const BOTH_PEERS_STOPPED: &str = "--stopped=consul-server-1,consul-server-2";
 
 #[test]
 fn server_that_joined_during_the_downtime_may_have_newer_data() {
@@ -347,7 +348,7 @@ fn refuses_if_the_data_is_in_the_container_file_system() {
 
 /// Returns three servers of the cluster "first". `convene recover` has run on the first server, but
 /// its agent has not started since.
-fn recovered() -> (Kubernetes, [LocalServer; 3]) {
+pub fn recovered() -> (Kubernetes, [LocalServer; 3]) {
     let (kubernetes, servers) = three_stopped_servers();
     for server in &servers {
         let peers = server.json("convene/state.json")["raft_peers"].clone();
@@ -360,6 +361,34 @@ fn recovered() -> (Kubernetes, [LocalServer; 3]) {
     );
     assert_ne!(kubernetes.get(MARKER)["data"]["id"], "first");
     (kubernetes, servers)
+}
+
+/// Makes a server report itself as the leader of a cluster of one.
+pub fn serve_leader(server: &LocalServer) {
+    let mut leads = leaderless(server, 9);
+    leads["/v1/status/leader"] = leads["/v1/status/peers"][0].clone();
+    serve_peer(server.ip, leads);
+}
+
+/// A real BoltDB log whose entries start at the index 1 and end in the term 2.
+pub const REAL_LOG: &[u8] = include_bytes!("../fixtures/format-3/volume/raft/raft.db");
+
+/// Writes a snapshot of a cluster whose only voter has the node ID "0". Its name is
+/// `TERM-INDEX-TIME`.
+pub fn write_snapshot(server: &LocalServer, name: &str, is_for_recovery: bool) {
+    let numbers: Vec<u64> = name.split('-').map(|it| it.parse().unwrap()).collect();
+    let voter = json!({"Suffrage": 0, "ID": "0", "Address": format!("{}:8300", server.ip)});
+    let meta = json!({
+        "Term": numbers[0], "Index": numbers[1], "Configuration": {"Servers": [voter]},
+        // The check value of CRC-64/XZ.
+        "Size": 9, "CRC": "mV3Ju98ZOfo=",
+    });
+    let directory = format!("raft/snapshots/{name}");
+    write_file(server, &format!("{directory}/meta.json"), meta.to_string());
+    write_file(server, &format!("{directory}/state.bin"), "123456789");
+    if is_for_recovery {
+        write_file(server, &format!("{directory}/for-recovery"), "");
+    }
 }
 
 /// Starts a server, and returns whether it uses its data.
@@ -391,9 +420,7 @@ fn only_the_recovered_server_starts_with_its_data() {
 #[test]
 fn recovery_is_cancelled_if_a_peer_reports_a_leader() {
     let (_kubernetes, [mut first, second, _]) = recovered();
-    let mut leads = leaderless(&second, 9);
-    leads["/v1/status/leader"] = leads["/v1/status/peers"][0].clone();
-    serve_peer(second.ip, leads);
+    serve_leader(&second);
     assert!(starts_with_data(&mut first));
     first.until_logged("RecoveryVoid");
     assert!(!first.data.join("raft/peers.json").exists());
