@@ -808,6 +808,7 @@ fn a_cluster_is_bootstrapped_when_no_other_server_can_be_part_of_one() {
     .waits(Reason::PeerUnknown);
     StartScenario {
         failures: vec!["dns".to_owned()],
+        waited: 15,
         ..StartScenario::default()
     }
     .waits(Reason::DiscoveryFailed);
