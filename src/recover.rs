@@ -64,6 +64,9 @@ pub async fn recover(
     if !print_preconditions(&results, &print) {
         return Ok(false);
     }
+    for warning in fencing::outside_warnings(&context.config, &facts.others) {
+        print(warning);
+    }
     if let Some(warning) = RecoverySpace::of(&context.data)
         .as_ref()
         .and_then(RecoverySpace::warning)

@@ -3,11 +3,15 @@
 //! convene uses the marker only for a directory that the StatefulSet mounts from a PVC. A recovery
 //! Pod that mounts the same PVC at another path would look like a server without a marker.
 
+use super::others::is_own_pod;
 use crate::lifecycle::context::Context;
+use crate::settings::Config;
 use convene_consul::config::command::is_data_dir_in_use;
+use convene_consul::survivors::not_fenced_warning;
 use convene_pod::volumes::claim_template_names;
 use convene_pod::{Agent, DataVolumes, agent_container, pvc_for_directory};
 use convene_report::{Failure, Reason};
+use convene_rules::recover::facts::OtherServer;
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
 
 /// Fails if the servers mount this volume at another path. Returns a warning if the StatefulSet is
@@ -41,6 +45,20 @@ pub async fn check(context: &Context) -> Result<Option<String>, Failure> {
         data.path.display()
     );
     Err(Failure::new(Reason::DataDirUnusable, message))
+}
+
+/// Returns a warning for each lost voter that is not known to be a Pod of this StatefulSet, and so
+/// does not read its cluster marker.
+pub fn outside_warnings(config: &Config, others: &[OtherServer]) -> Vec<String> {
+    if config.ordinal().is_none() {
+        return Vec::new();
+    }
+    others
+        .iter()
+        .filter(|other| other.voter && !other.is_intact())
+        .filter(|other| !is_own_pod(config.ordinal(), &other.name))
+        .map(|other| not_fenced_warning(&other.name))
+        .collect()
 }
 
 fn warning(why: &str) -> String {

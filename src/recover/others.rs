@@ -9,6 +9,7 @@ use convene_consul::rpc::Connection;
 use convene_consul::serf_snapshot::{KnownMembers, name_of_peer};
 use convene_consul::survivors::{OldVolume, is_lost};
 use convene_consul::{Member, RaftPeer};
+use convene_kubernetes::stateful_set::Ordinal;
 use convene_kubernetes::{self as kubernetes, pod};
 use convene_report::{Failure, Reason};
 use convene_rules::discovery::{Discovery, Peer, PeerStatus, PeerView};
@@ -250,6 +251,13 @@ impl PeerInspector<'_> {
     }
 }
 
+/// Whether `server` names a Pod of the same StatefulSet as the Pod `own`.
+pub fn is_own_pod(own: Option<&Ordinal>, server: &str) -> bool {
+    Ordinal::of_pod(server)
+        .zip(own)
+        .is_some_and(|(pod, own)| pod.stateful_set == own.stateful_set)
+}
+
 /// Whether the peer's name is known. If not, its address serves as its name.
 fn has_name(peer: &Peer) -> bool {
     peer.name.parse::<IpAddr>().is_err()
@@ -278,13 +286,10 @@ enum ClaimStatus {
 /// Looks up a server's PVC. A Pod that is waiting for its volume does not prove that the PVC was
 /// deleted.
 async fn claim_status(context: &Context, server: &str) -> ClaimStatus {
-    let (Ok((kube, stateful_set_name)), Ok(Some(prefix))) = (
-        context.kube_and_stateful_set_name(),
-        claim_prefix(context).await,
-    ) else {
+    let (Ok(kube), Ok(Some(prefix))) = (context.kube.client(), claim_prefix(context).await) else {
         return ClaimStatus::Unknown;
     };
-    if !server.starts_with(stateful_set_name) {
+    if !is_own_pod(context.config.ordinal(), server) {
         return ClaimStatus::Unknown;
     }
     let name = format!("{prefix}{server}");
@@ -303,13 +308,17 @@ async fn claim_prefix(context: &Context) -> Result<Option<&str>, kubernetes::Err
 }
 
 /// Whether Kubernetes reports a server as ready. A ready server has a leader, even if it is
-/// unreachable from here. With no RBAC permissions at all, this returns false and `--lost` is
-/// trusted.
+/// unreachable from here. If convene is not meant to read that Pod, this returns false and `--lost`
+/// is trusted: with no RBAC permissions at all, or for a server outside this StatefulSet.
 async fn is_ready(context: &Context, server: &str) -> Result<bool, kubernetes::Error> {
     let Ok((kube, stateful_set_name)) = context.kube_and_stateful_set_name() else {
         return Ok(false);
     };
     match kube.get::<Pod>(server).await {
+        // The Role names only this StatefulSet's Pods.
+        Err(error) if error.is_forbidden() && !is_own_pod(context.config.ordinal(), server) => {
+            Ok(false)
+        }
         Err(error) if error.is_forbidden() => {
             // If convene may read the StatefulSet, it has a Role that lacks the permission to read
             // Pods. Report the error then, rather than assume that the server is not ready.
@@ -318,5 +327,23 @@ async fn is_ready(context: &Context, server: &str) -> Result<bool, kubernetes::E
             readable_stateful_set.map_or(Ok(false), |_| Err(error))
         }
         pod => Ok(pod?.is_some_and(|pod| pod::is_ready(&pod))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pod_of_a_stateful_set_with_a_longer_name_is_not_our_own() {
+        let own = Ordinal::of_pod("consul-0");
+        for (server, expected) in [
+            ("consul-12", true),
+            ("consul-b-0", false),
+            ("consul-1-0", false),
+            ("10.0.0.1", false),
+        ] {
+            assert_eq!(is_own_pod(own.as_ref(), server), expected, "{server}");
+        }
     }
 }

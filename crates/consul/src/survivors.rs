@@ -23,6 +23,15 @@ pub fn is_lost(volume: OldVolume, is_empty: bool, is_declared_lost: bool) -> boo
     is_declared_lost || volume == OldVolume::Deleted || volume == OldVolume::Mounted && is_empty
 }
 
+/// Returns the warning about a lost voter that a recovery cannot fence.
+pub fn not_fenced_warning(voter: &str) -> String {
+    format!(
+        "NotFenced: {voter} is not a known Pod of this StatefulSet, so it can still start with its \
+         old data and help elect a second leader. Keep it stopped until you have emptied its data \
+         directory"
+    )
+}
+
 /// The evidence of which cluster a server's data belongs to.
 pub struct Membership<'a> {
     /// `None` if Connect is disabled, because only the Connect CA has a cluster ID.

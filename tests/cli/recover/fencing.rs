@@ -2,11 +2,13 @@
 
 use super::{BOTH_PEERS_STOPPED, MARKER, three_stopped_servers, write_state};
 use serde_json::{Value, json};
+use std::net::SocketAddr;
 use support::deadline::BoundedOutput;
 use support::fake_agent::{RUN_UNTIL_SIGTERM, run_fake};
+use support::http::accept;
 use support::kubernetes::{Kubernetes, NAMESPACE};
-use support::server::LocalServer;
-use support::subcommands::recover;
+use support::server::{LocalServer, new_ip};
+use support::subcommands::{recover, refused};
 
 const STATEFUL_SET: &str = "statefulsets/consul-server";
 
@@ -140,5 +142,36 @@ fn adopts_a_restored_pvc_with_or_without_a_stateful_set() {
         }
         assert_eq!(recover(&server, &["--adopt", "--yes"]), (0, vec![]));
         assert!(server.data.join("raft/peers.json").exists());
+    }
+}
+
+/// convene's Role names the Pods of its own StatefulSet, so any other name gets a 403.
+#[test]
+fn lost_voter_outside_the_stateful_set_is_trusted_but_not_fenced() {
+    for (is_listening, expected) in [(false, (0, vec![])), (true, refused(&["OthersKnown"]))] {
+        let (kubernetes, [server, ..]) = three_stopped_servers();
+        let outside = new_ip();
+        let peers = &server.json("convene/state.json")["raft_peers"];
+        let voter = json!({"id": "vm", "address": format!("{outside}:8300"), "voter": true});
+        write_state(
+            &server,
+            json!({"raft_peers": [peers[0], peers[1], peers[2], voter]}),
+        );
+        kubernetes.fail("GET", "pods/127.", 403);
+        if is_listening {
+            accept(SocketAddr::new(outside, 8300), std::mem::forget);
+        }
+        let lost = format!("{BOTH_PEERS_STOPPED},{outside}");
+        assert_eq!(recover(&server, &[&lost]), expected);
+        let output = server.convene(["recover", &lost]).bounded_output().unwrap();
+        let output = String::from_utf8(output.stdout).unwrap();
+        let warnings = output
+            .lines()
+            .filter_map(|it| it.strip_prefix("NotFenced: "));
+        let named: Vec<_> = warnings.filter_map(|it| it.split(' ').next()).collect();
+        assert_eq!(
+            named,
+            Vec::from_iter((!is_listening).then(|| outside.to_string()))
+        );
     }
 }

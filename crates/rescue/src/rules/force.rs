@@ -14,7 +14,7 @@ use super::start::{can_reach_disk, manual_scale_advice};
 use crate::action::{Action, Blocker, Loss, Needs, RescueStep};
 use convene_consul::quorum::is_majority;
 use convene_consul::recovery::space_for_recovery;
-use convene_consul::survivors::OldVolume;
+use convene_consul::survivors::{OldVolume, not_fenced_warning};
 use convene_doctor::cluster::loss::ServerData;
 use convene_doctor::cluster::{PodState, Server, Storage, Voter, names};
 use convene_doctor::kubectl::quoted;
@@ -64,7 +64,11 @@ pub fn force_leader(situation: &Situation) -> RuleResult {
         ));
     }
     let mut steps = fence_others(situation, chosen)?;
-    let (replace_disk_steps, warning) = fence_unmounted(situation, chosen);
+    let (replace_disk_steps, mut warning) = fence_unmounted(situation, chosen);
+    let outside_voters = voters.iter().filter(|it| view.server_of(it).is_none());
+    for voter in outside_voters.filter_map(|voter| voter.identifiers().next()) {
+        warning += &format!(". {}", not_fenced_warning(&voter));
+    }
     steps.extend(replace_disk_steps);
     let mut lost = server_names(
         view.all_servers()

@@ -157,6 +157,13 @@ fn external_voter_is_presumed_alive_until_declared_lost() {
         outcome_of(&view, &request),
         Ok(vec![save(&[0]), force_leader(0, &[1, 2, 9])])
     );
+    // Only the servers of this StatefulSet can be fenced.
+    let step = TestRescue::with(&view, &request).plan().unwrap().remove(1);
+    let warnings: Vec<_> = step.reason.split("NotFenced: ").skip(1).collect();
+    assert!(
+        matches!(warnings[..], [only] if only.starts_with(&name(9))),
+        "{warnings:?}"
+    );
 }
 
 #[test]
