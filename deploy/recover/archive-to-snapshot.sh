@@ -18,7 +18,12 @@ CONSUL_HTTP_ADDR=$address:18500
 start_agent 0 "$CONSUL_HTTP_ADDR" -dev
 
 # This agent exits right after the replay, because the first one has its gossip port.
-consul agent "${local_flags[@]}" -server -data-dir=data-0 -serf-lan-port=18400 -server-port=18301 >log 2>&1 || true
+replay() {
+  consul agent "${local_flags[@]}" -server -data-dir=data-0 -serf-lan-port=18400 -server-port=18301 >log 2>&1 || true
+}
+# Without wal-meta.db, the first start only creates that file, and fails because the segment exists.
+if lacks_wal_meta; then replay; fi
+if [ -e data-0/raft/peers.json ]; then replay; fi
 if [ -e data-0/raft/peers.json ]; then
   check_ports log
   fail "Consul could not replay the log: $(grep ^panic log || tail -n 1 log)"

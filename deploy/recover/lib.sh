@@ -76,10 +76,20 @@ unpack() {
   # A link could lead to the files of a running server.
   [ -z "$(find archive/raft -type l)" ] || fail "$1 contains a symlink instead of the data. Create it with: tar -ch"
   mv archive/raft data-0
+  # An empty database is no log, but Consul would ignore the WAL for it, or fail to open the WAL.
+  find data-0/raft -name '*.db' -size 0 -delete
   # Consul before 1.20 ignores a WAL unless it is selected.
   if [ -e data-0/raft/wal ] && [ ! -e data-0/raft/raft.db ]; then
     local_flags+=(-hcl='raft_logstore { backend = "wal" }')
   fi
+  if lacks_wal_meta && [ -n "$(find data-0/raft/wal -name '*.wal' ! -name "$first_segment")" ]; then
+    fail "$1 lacks raft/wal/wal-meta.db, and its log is not all in the segment $first_segment. Consul would delete the other segments, so this log cannot be saved. Nothing was written."
+  fi
+}
+
+# lacks_wal_meta: succeeds if the log in `data-0` is a WAL that has lost its database.
+lacks_wal_meta() {
+  [ -e data-0/raft/wal ] && [ ! -e data-0/raft/raft.db ] && [ ! -e data-0/raft/wal/wal-meta.db ]
 }
 
 # load_snapshot FILE: restores a snapshot into a temporary agent, which `consul` commands then use.
@@ -95,6 +105,7 @@ PATH=$(cd "${consul%/*}" && pwd):$PATH
 # Snapshots and configuration entries contain tokens and private keys.
 umask 077
 address=${LOCAL_ADDRESS:-127.0.0.1}
+first_segment=00000000000000000001-0000000000000000.wal
 caller_directory=$PWD
 work=$(mktemp -d) && cd "$work" && work=$PWD || exit
 trap 'stop_agents; rm -rf "$work"' EXIT

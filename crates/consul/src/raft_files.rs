@@ -18,7 +18,7 @@ mod wal;
 
 pub use empty_log::empty_log;
 pub use files::{ByteRange, Files};
-pub use leftovers::{LeftoverSnapshot, Leftovers};
+pub use leftovers::{LeftoverSnapshot, LeftoverWal, Leftovers};
 pub use replay::{CHUNKED_ENTRY_PROBLEM, DAMAGED_LOG_PROBLEM, ELECTION_ADVICE, Replay};
 pub use snapshots::Snapshot;
 pub use store::{LogStore, StoreKind};

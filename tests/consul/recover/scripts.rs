@@ -129,6 +129,31 @@ fn port_forward_is_never_mistaken_for_a_temporary_agent() {
     assert_eq!(saved_keys(&source), ["app/old", "app/only-in-the-log"]);
 }
 
+#[test]
+#[ignore = "needs consul"]
+fn wal_without_its_database_is_saved_completely_or_not_at_all() {
+    const WAL: &str = r#"-hcl=raft_logstore { backend = "wal", wal { segment_size_mb = 1 } }"#;
+    const DAMAGE: &str = "rm data/raft/wal/wal-meta.db; tar cf archive.tar -C data raft";
+    let source = save(started(&[WAL]));
+    // The empty file must not hide the WAL either.
+    succeeds(
+        &source,
+        &format!("touch data/raft/raft.db; {DAMAGE}; {CONVERT}"),
+    );
+    assert_eq!(saved_keys(&source), ["app/old", "app/only-in-the-log"]);
+
+    let source = started(&[WAL]);
+    // These fill the first segment.
+    for _ in 0..3 {
+        source.put("large", &"x".repeat(400_000));
+    }
+    let source = save(source);
+    let output = shell(&source, new_ip(), &format!("{DAMAGE}; {CONVERT}"));
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("wal-meta.db"));
+    assert!(!source.file("saved.snap").exists());
+}
+
 /// The script's addresses are fixed, so it gets a network namespace of its own.
 #[test]
 #[ignore = "needs consul, root, unshare, ip"]

@@ -6,10 +6,12 @@ use std::path::Path;
 use support::backup::Backup;
 use support::command::consul_binary;
 use support::fake_agent::{SINGLE_SERVER, write_file};
+use support::files::read_tree;
 use support::kubernetes::Kubernetes;
 use support::local_cluster::{put_on_all, start_with, three_servers, until_all_ready};
 use support::server::LocalServer;
-use support::stateful_set::{MARKER, installed};
+use support::stateful_set::{MARKER, installed, start};
+use support::subcommands::recover;
 
 const BOLT_DB: &str = r#"-hcl=raft_logstore { backend = "boltdb" }"#;
 const WAL: &str = r#"-hcl=raft_logstore { backend = "wal" }"#;
@@ -166,6 +168,48 @@ impl Outage {
         assert_eq!(archives, [1, 1, 0]);
     }
 
+    /// Gives the servers node IDs that their snapshots don't list, as after replaced disks.
+    fn recover_a_server_that_its_snapshot_does_not_list(mut self) {
+        let consul = consul_binary();
+        for (number, server) in self.servers.iter_mut().enumerate() {
+            server.kill();
+            let (old_id, new_id) = (
+                node_id(server),
+                format!("{number:08}-0000-4000-8000-000000000000"),
+            );
+            for (name, content) in read_tree(&server.data.join("raft/snapshots")) {
+                if name.ends_with("meta.json") {
+                    let meta = String::from_utf8(content)
+                        .unwrap()
+                        .replace(&old_id, &new_id);
+                    write_file(server, &format!("raft/snapshots/{}", name.display()), meta);
+                }
+            }
+            start(server, &consul);
+            let message = server.until_logged("RaftLogMissing")["message"].to_string();
+            assert!(message.contains("convene recover"), "{message}");
+        }
+        let lost = self
+            .servers
+            .each_ref()
+            .map(|it| it.ip.to_string())
+            .join(",");
+        let newest = &mut self.servers[2];
+        write_file(newest, "convene/start-now", "");
+        newest.until_no_leader();
+        assert_eq!(
+            recover(newest, &["--yes", &format!("--lost={lost}")]),
+            (0, vec![])
+        );
+        // As the kubelet restarts the container.
+        newest.kill();
+        start(newest, &consul);
+        until_all_ready(&self.servers);
+        for server in &self.servers {
+            server.until_key("newest");
+        }
+    }
+
     fn discard_the_data(self) {
         for server in &self.servers {
             fs::rename(server.data.join("raft"), server.data.join("raft.old")).unwrap();
@@ -192,6 +236,12 @@ fn servers_without_a_marker_continue_with_the_newest_snapshot() {
 #[ignore = "needs consul"]
 fn servers_with_a_marker_continue_with_the_newest_snapshot() {
     Outage::with_marker(&consul_binary()).continue_with_the_newest_snapshot();
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn server_that_its_snapshot_does_not_list_is_forced_and_then_recovered() {
+    Outage::with_marker(&consul_binary()).recover_a_server_that_its_snapshot_does_not_list();
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The data that remains on a volume whose Raft log was deleted or emptied.
 
 use super::files::in_file;
-use super::{Files, wal};
+use super::{Files, StoreKind, wal};
 use crate::{LogPosition, RaftPeer};
 use std::io;
 use std::path::Path;
@@ -11,9 +11,18 @@ use std::path::Path;
 pub struct Leftovers {
     /// The newest complete snapshot.
     pub snapshot: Option<LeftoverSnapshot>,
-    /// Whether a WAL segment has entries. Consul cannot use them: it deletes the segments if
-    /// `wal-meta.db` is missing, and ignores them if `raft.db` exists.
-    pub has_wal_entries: bool,
+    /// Why Consul would not start on the entries in the WAL. `None` if no segment has any.
+    pub wal: Option<LeftoverWal>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LeftoverWal {
+    /// The WAL is complete, but Consul ignores it because an empty `raft.db` exists.
+    Hidden,
+    /// `wal-meta.db` is missing or empty. Consul then starts a new log, and deletes every segment
+    /// but the first one that a log has. If that one exists, Consul fails once, and uses its entries
+    /// at the next start.
+    WithoutMeta,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,7 +34,7 @@ pub struct LeftoverSnapshot {
 }
 
 impl Leftovers {
-    /// Reads a data directory that has [no log store](super::StoreKind::of). Returns `None` if it
+    /// Reads a data directory that has [no log store](StoreKind::of). Returns `None` if it
     /// holds no data. Reads only metadata and one entry of each segment.
     ///
     /// # Errors
@@ -49,9 +58,11 @@ impl Leftovers {
             let has_entries = segment.open().and_then(wal::has_entries);
             has_wal_entries |= has_entries.map_err(in_file(name))?;
         }
-        Ok((snapshot.is_some() || has_wal_entries).then_some(Self {
-            snapshot,
-            has_wal_entries,
-        }))
+        let wal = match files.0.get(Path::new(StoreKind::Wal.database())) {
+            _ if !has_wal_entries => None,
+            Some(meta) if meta.length > 0 => Some(LeftoverWal::Hidden),
+            _ => Some(LeftoverWal::WithoutMeta),
+        };
+        Ok((snapshot.is_some() || wal.is_some()).then_some(Self { snapshot, wal }))
     }
 }

@@ -317,8 +317,23 @@ fn only_complete_snapshots_and_segments_with_entries_are_leftovers() {
     for (case, files, expected) in cases {
         let files = Vec::from_iter(files.iter().map(|(name, bytes)| (&**name, bytes.clone())));
         let leftovers = Leftovers::read(create_volume(&files).path()).unwrap();
-        let actual = leftovers.map(|it| (it.snapshot.map(|it| it.position.1), it.has_wal_entries));
+        let actual = leftovers.map(|it| (it.snapshot.map(|it| it.position.1), it.wal.is_some()));
         assert_eq!(actual, expected, "{case}");
+    }
+}
+
+#[test]
+fn wal_counts_as_hidden_only_with_its_database() {
+    for (meta, expected) in [
+        (Some("meta"), LeftoverWal::Hidden),
+        (Some(""), LeftoverWal::WithoutMeta),
+        (None, LeftoverWal::WithoutMeta),
+    ] {
+        let entries = segment(&log_of("own", b""));
+        let mut files = vec![("raft.db", Vec::new()), ("wal/1.wal", entries)];
+        files.extend(meta.map(|text| ("wal/wal-meta.db", text.into())));
+        let leftovers = Leftovers::read(create_volume(&files).path()).unwrap();
+        assert_eq!(leftovers.unwrap().wal, Some(expected), "{meta:?}");
     }
 }
 

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::cluster::marker::is_claim_of;
 use crate::discovery::Peer;
-use convene_consul::raft_files::{LeftoverSnapshot, Leftovers};
+use convene_consul::raft_files::{LeftoverSnapshot, LeftoverWal, Leftovers};
 use convene_report::Reason;
 
 pub(super) fn decide(facts: &StartFacts<'_>, leftovers: &Leftovers) -> Decision {
@@ -30,13 +30,13 @@ pub(super) fn decide(facts: &StartFacts<'_>, leftovers: &Leftovers) -> Decision 
     }
     match &leftovers.snapshot {
         Some(snapshot)
-            if !leftovers.has_wal_entries
+            if leftovers.wal.is_none()
                 && is_single_server(facts)
                 && is_only_voter(facts, snapshot) =>
         {
             Decision::Start(Rule::Snapshot.start())
         }
-        _ => wait(Reason::RaftLogMissing, describe(leftovers)),
+        _ => wait(Reason::RaftLogMissing, describe(facts, leftovers)),
     }
 }
 
@@ -78,20 +78,42 @@ fn is_only_voter(facts: &StartFacts<'_>, snapshot: &LeftoverSnapshot) -> bool {
     matches!(voters[..], [voter] if facts.volume.node_id.as_ref() == Some(&voter.id))
 }
 
-fn describe(leftovers: &Leftovers) -> String {
-    let data = match &leftovers.snapshot {
-        Some(LeftoverSnapshot {
-            position: (_, index),
-            ..
-        }) => format!(
-            "a snapshot at index {index}. If no server has a log, continue with the newest \
-             snapshot: first create convene/start-now on the server with the highest index"
-        ),
-        None => "entries in raft/wal that Consul cannot use, and no snapshot".to_owned(),
+/// Describes what the volume has left. The step that loses the least comes first.
+fn describe(facts: &StartFacts<'_>, leftovers: &Leftovers) -> String {
+    let wal = match leftovers.wal {
+        None => "",
+        Some(LeftoverWal::Hidden) => {
+            " But raft/wal has entries, which Consul ignores because of the empty file \
+             raft/raft.db. Delete that file, unless the WAL predates a switch to BoltDB."
+        }
+        Some(LeftoverWal::WithoutMeta) => {
+            " But raft/wal has entries without their wal-meta.db. First try to save them with \
+             archive-to-snapshot.sh."
+        }
+    };
+    let snapshot = match &leftovers.snapshot {
+        Some(snapshot) => describe_snapshot(facts, snapshot),
+        None => "There is no snapshot".to_owned(),
     };
     format!(
-        "waiting for another server to start with the cluster's data. This volume has no Raft log, \
-         but it has {data}. To discard the data instead, rename the directory raft on each server. \
-         See docs/runbook.md#the-raft-log-is-missing"
+        "waiting for another server to start with the cluster's data. This volume has no Raft \
+         log.{wal} {snapshot}. To discard the data instead, rename the directory raft on each \
+         server. See docs/runbook.md#the-raft-log-is-missing"
+    )
+}
+
+fn describe_snapshot(facts: &StartFacts<'_>, snapshot: &LeftoverSnapshot) -> String {
+    let (_, index) = snapshot.position;
+    let mut voters = snapshot.peers.iter().filter(|peer| peer.voter);
+    let advice = if voters.any(|voter| facts.volume.node_id.as_ref() == Some(&voter.id)) {
+        "first create convene/start-now on the server with the highest index"
+    } else {
+        "choose the server with the highest index. This one cannot be elected, because its \
+         snapshot does not list it as a voter, so prefer one with the same index that is listed. \
+         If there is none, create convene/start-now, and then run `convene recover` on that server"
+    };
+    format!(
+        "There is a snapshot at index {index}. If no server has a log, continue with the newest \
+         snapshot: {advice}"
     )
 }

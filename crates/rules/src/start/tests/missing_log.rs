@@ -3,7 +3,7 @@
 use super::*;
 use crate::start::missing_log::kept_leftovers;
 use convene_consul::RaftPeer;
-use convene_consul::raft_files::LeftoverSnapshot;
+use convene_consul::raft_files::{LeftoverSnapshot, LeftoverWal};
 
 type Change = fn(&mut StartScenario);
 /// The rule and the `bootstrap_expect` of a start, or else the reason for not starting.
@@ -41,7 +41,7 @@ fn single_server() -> StartScenario {
                 position: (4, 90),
                 peers: vec![voter(2)],
             }),
-            has_wal_entries: false,
+            wal: None,
         }),
         node_id: Some("id-2"),
         state: Some(PersistedState {
@@ -81,7 +81,7 @@ fn snapshot_peers(scenario: &mut StartScenario) -> &mut Vec<RaftPeer> {
 fn only_segments(scenario: &mut StartScenario) {
     *leftovers(scenario) = Leftovers {
         snapshot: None,
-        has_wal_entries: true,
+        wal: Some(LeftoverWal::WithoutMeta),
     };
 }
 
@@ -114,7 +114,7 @@ fn single_server_starts_on_its_snapshot_only_if_no_newer_data_can_exist() {
         ("with the flag -bootstrap", |it| it.forces_bootstrap = true, ON_SNAPSHOT),
         ("with a dead address in retry_join", |it| it.peers = vec![podless_peer(0)], ON_SNAPSHOT),
         ("with a non-voter", |it| snapshot_peers(it).push(RaftPeer { voter: false, ..voter(0) }), ON_SNAPSHOT),
-        ("the WAL has later writes", |it| leftovers(it).has_wal_entries = true, WAITS),
+        ("the WAL has later writes", |it| leftovers(it).wal = Some(LeftoverWal::Hidden), WAITS),
         ("only the WAL has data", only_segments, WAITS),
         ("the snapshot needs another voter", |it| snapshot_peers(it).push(voter(0)), WAITS),
         ("the snapshot is another server's", |it| *snapshot_peers(it) = vec![voter(0)], WAITS),
@@ -190,5 +190,34 @@ fn only_a_voting_server_reuses_the_node_id_in_its_snapshot() {
         };
         let id = scenario.with_facts(|facts| inherited_node_id(rule.start(), facts));
         assert_eq!(id.as_deref(), is_reused.then_some(node_id), "{rule:?}");
+    }
+}
+
+#[test]
+fn wait_names_the_files_and_commands_of_the_steps_that_can_work() {
+    const STEPS: [&str; 4] = [
+        "raft.db",
+        "archive-to-snapshot.sh",
+        "start-now",
+        "convene recover",
+    ];
+    #[rustfmt::skip]
+    let cases: &[(&str, Change, &[&str])] = &[
+        ("a voter's snapshot", |_| (), &["start-now"]),
+        ("the disk was replaced since", |it| snapshot_peers(it)[2] = voter(7), &["start-now", "convene recover"]),
+        ("it was no voter yet", |it| snapshot_peers(it)[2].voter = false, &["start-now", "convene recover"]),
+        ("a hidden WAL", |it| leftovers(it).wal = Some(LeftoverWal::Hidden), &["raft.db", "start-now"]),
+        ("segments without their database", only_segments, &["archive-to-snapshot.sh"]),
+    ];
+    for (case, change, expected) in cases {
+        let mut scenario = one_of_three();
+        change(&mut scenario);
+        let message = scenario.decide().blocker().message;
+        let mut named: Vec<_> = STEPS
+            .into_iter()
+            .filter(|it| message.contains(it))
+            .collect();
+        named.sort_by_key(|step| message.find(step));
+        assert_eq!(named, *expected, "{case}");
     }
 }
