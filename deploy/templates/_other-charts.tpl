@@ -73,13 +73,26 @@ about those.
   "extraEnvironmentVars" "extraEnvVars" "extraContainers" "sidecars" "securityContext" "podSecurityContext"
   "disruptionBudget" "podDisruptionBudget.enabled" "exposeGossipAndRPCPorts" "external.enabled" "logLevel" "extraConfig.log_level"
 -}}
-{{- $parts := dict "connectInject" "none (there is no service mesh)" "dns" "the Service consul, which serves DNS by default" "syncCatalog" "sync.enabled" -}}
+{{- $noMesh := "none (there is no service mesh)" -}}
+{{- $others := dict
+  "connectInject" $noMesh "controller" $noMesh "apiGateway" $noMesh "ingressGateways" $noMesh "meshGateway" $noMesh "terminatingGateways" $noMesh
+  "dns" "the Service consul, which serves DNS by default" "syncCatalog" "sync.enabled" "prometheus" "monitoring.enabled"
+  "externalServers" "none" "tests" "none"
+  "ui.service" "service" "ui.ingress" "ingress" "ui.metrics" "extraConfig.ui_config" "ui.dashboardURLTemplates" "extraConfig.ui_config"
+  "client.grpc" $noMesh "client.image" "image.repository and image.tag" "client.join" "client.extraConfig.retry_join"
+  "client.nodeMeta" "client.extraConfig.node_meta" "client.exposeGossipPorts" "components={node-address}" "client.snapshotAgent" "backup"
+  "client.hostNetwork" "none" "client.dataDirectoryHostPath" "none" "client.affinity" "client.nodeSelector" "client.annotations" "none"
+  "client.extraLabels" "commonLabels" "client.extraVolumes" "none" "client.extraEnvironmentVars" "none"
+-}}
 {{- $lines := "" -}}
 {{- range $name, $_ := .Values.server -}}
   {{- $lines = printf "%s\n  server.%s: not supported. Equivalent in this chart: %s." $lines $name (get $server $name | default "none") -}}
 {{- end -}}
-{{- range $name, $use := $parts -}}
-  {{- if hasKey $.Values $name }}{{ $lines = printf "%s\n  %s: not supported. Equivalent in this chart: %s." $lines $name $use }}{{ end -}}
+{{- range $name, $use := $others -}}
+  {{- $path := splitList "." $name -}}
+  {{- $parent := $.Values -}}
+  {{- if gt (len $path) 1 }}{{ $parent = get $.Values (first $path) }}{{ end -}}
+  {{- if hasKey $parent (last $path) }}{{ $lines = printf "%s\n  %s: not supported. Equivalent in this chart: %s." $lines $name $use }}{{ end -}}
 {{- end -}}
 {{- if and .Release.IsInstall .Chart.IsRoot }}{{ $lines = print $lines (include "convene.misleadingValues" .) }}{{ end -}}
 {{- with $lines -}}

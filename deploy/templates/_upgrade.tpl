@@ -115,6 +115,7 @@ upgradable.
   {{- end -}}
 {{- end -}}
 
+{{- include "convene.validateClusterPorts" . -}}
 {{- include "convene.validatePorts" . -}}
 
 {{- /*
@@ -137,6 +138,36 @@ succeed.
     -}}
     {{- $lines | join "\n" | fail -}}
   {{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{- /*
+A rollout cannot change the ports on which the servers reach each other, because the Services would
+drop the old ones at once. This compares the Pods rather than their StatefulSet, so that a change
+that has stalled can be reverted.
+*/ -}}
+{{- define "convene.validateClusterPorts" -}}
+{{- $ports := (include "convene.result" . | fromYaml).ports -}}
+{{- $format := "server=%v and serf_lan=%v" -}}
+{{- $wanted := printf $format (int $ports.server) (int $ports.serf_lan) -}}
+{{- $running := list -}}
+{{- range $number := until 5 -}}
+  {{- $pod := lookup "v1" "Pod" $.Release.Namespace (printf "consul-server-%d" $number) -}}
+  {{- $found := dict -}}
+  {{- range dig "spec" "containers" list $pod -}}
+    {{- if eq .name "consul" }}{{ range .ports }}{{ $_ := set $found (toString .name) (int .containerPort) }}{{ end }}{{ end -}}
+  {{- end -}}
+  {{- if and $found.server (get $found "serf-lan") (not $pod.metadata.deletionTimestamp) -}}
+    {{- $running = append $running (printf $format $found.server (get $found "serf-lan")) -}}
+  {{- end -}}
+{{- end -}}
+{{- if and .Release.IsUpgrade (gt (len $running) 1) (not (has $wanted $running)) -}}
+  {{- $lines := list
+    (printf "extraConfig.ports or extraArgs: The running servers use the ports %s, and could not reach servers that use %s, so the rollout would stall." (first $running) $wanted)
+    "To change these ports, stop all servers with this command, and then retry. Consul is unavailable in between, but keeps its data:\n"
+    (printf "  kubectl --namespace=%s delete statefulset consul-server --cascade=foreground" .Release.Namespace)
+  -}}
+  {{- $lines | join "\n" | fail -}}
 {{- end -}}
 {{- end -}}
 

@@ -37,6 +37,10 @@ fn first_install_is_rejected_with_the_equivalent_value() {
     let never_accepted = [
         ("server.replicas=5", "replicaCount"),
         ("syncCatalog.enabled=true", "sync.enabled"),
+        ("ui.service.type=NodePort", "chart: service"),
+        ("ui.ingress.enabled=true", "chart: ingress"),
+        ("client.grpc=true", "chart: none"),
+        ("ingressGateways.enabled=false", "chart: none"),
     ];
     for (value, equivalent) in ACCEPTED.into_iter().chain(never_accepted) {
         let refused = template(DEPLOY, &["--set", value]).expect_err(value);
@@ -44,6 +48,37 @@ fn first_install_is_rejected_with_the_equivalent_value() {
     }
     for (value, _) in never_accepted {
         template(DEPLOY, &["--is-upgrade", "--set", value]).expect_err(value);
+    }
+}
+
+/// The schema admits these keys only so that the templates can translate them.
+#[test]
+#[ignore = "needs helm"]
+fn every_foreign_key_in_the_schema_is_translated_and_typos_are_not() {
+    let schema = include_str!("../../deploy/values.schema.json");
+    let schema: serde_json::Value = serde_json::from_str(schema).unwrap();
+    let mut keys = Vec::new();
+    for part in ["ui", "client"] {
+        let properties = schema["properties"][part]["properties"]
+            .as_object()
+            .unwrap();
+        let foreign = properties
+            .iter()
+            .filter(|(_, it)| it.as_object().unwrap().is_empty());
+        keys.extend(foreign.map(|(key, _)| format!("{part}.{key}")));
+    }
+    let values: Vec<_> = keys.iter().map(|key| format!("{key}=a")).collect();
+    let refused = template(DEPLOY, &["--set", &values.join(",")]).unwrap_err();
+    for key in &keys {
+        assert!(refused.contains(&format!("  {key}: ")), "{key}: {refused}");
+    }
+    for typo in [
+        "ui.servce.type=a",
+        "client.grcp=true",
+        "ingressGateway.enabled=true",
+    ] {
+        let refused = template(DEPLOY, &["--set", typo]).expect_err(typo);
+        assert!(refused.contains("schema"), "{typo}: {refused}");
     }
 }
 

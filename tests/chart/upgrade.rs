@@ -342,3 +342,49 @@ fn changing_a_tcp_and_udp_port_requires_server_side_apply() {
         );
     }
 }
+
+#[test]
+#[ignore = "needs helm"]
+fn cluster_ports_cannot_change_while_several_servers_run() {
+    let (server, gossip) = (
+        "extraConfig.ports.server=9300",
+        "extraConfig.ports.serf_lan=9301",
+    );
+    let flag = "extraArgs={-server-port=9300}";
+    // The values of each running Pod, the last of which are the release's.
+    for (pods, after, is_refused) in [
+        (&["", "", ""][..], server, true),
+        (&["", "", ""], gossip, true),
+        (&["", ""], flag, true),
+        (&[flag, flag, flag], "", true),
+        (&[flag, flag, flag], server, false),
+        (&["", "", ""], "extraConfig.ports.serf_wan=9302", false),
+        (&[""], server, false),
+        (&[], server, false),
+        // The way back from a stalled change.
+        (&["", "", server], "", false),
+    ] {
+        let mut running = release(pods.last().unwrap_or(&""));
+        for (number, values) in pods.iter().enumerate() {
+            let mut pod = release(values)[SERVERS]["spec"]["template"].clone();
+            let name = format!("consul-server-{number}");
+            (pod["kind"], pod["metadata"]["name"]) = (json!("Pod"), json!(name));
+            running.insert(name, pod);
+        }
+        // The patches for Helm 3 would cut off the running servers.
+        if is_refused {
+            for object in running.values_mut() {
+                object["metadata"]["managedFields"] = json!([{"operation": "Update"}]);
+            }
+        }
+        let refusal = upgrade(running, after).err();
+        let has_fix = refusal
+            .as_ref()
+            .map(|it| it.contains("--cascade=foreground"));
+        assert_eq!(
+            has_fix,
+            is_refused.then_some(true),
+            "{pods:?} {after}: {refusal:?}"
+        );
+    }
+}
