@@ -26,6 +26,13 @@ impl Shutdown<'_> {
             let names = server_names(&agent, &notice.missing).await;
             let tls_errors = tls_errors(&agent, &notice.missing).await;
             let mut details = describe_missing(&names, &tls_errors);
+            let failed = failed_in_gossip(&agent, &notice.missing, &names).await;
+            if !failed.is_empty() {
+                details += &format!(
+                    "Failed or unknown in gossip: {failed}. If such a voter will not return, \
+                     `convene doctor` prints the command that removes it. "
+                );
+            }
             if notice.is_needed_for_quorum {
                 details += &kill_warning(&tls_errors, is_in_pod);
             }
@@ -36,9 +43,9 @@ impl Shutdown<'_> {
             let missing = names.join(", ");
             let (reason, remaining_s) = (Reason::ShutdownDelayed, notice.remaining.as_secs());
             if notice.is_needed_for_quorum {
-                warn!(%reason, waiting_for = ?notice.reason, missing, remaining_s, "{message}");
+                warn!(%reason, waiting_for = ?notice.reason, missing, failed, remaining_s, "{message}");
             } else {
-                info!(%reason, waiting_for = ?notice.reason, missing, remaining_s, "{message}");
+                info!(%reason, waiting_for = ?notice.reason, missing, failed, remaining_s, "{message}");
             }
             if must_publish {
                 events.publish(EventType::Warning, reason, &message).await;
@@ -55,6 +62,25 @@ async fn tls_errors(agent: &AgentClient, servers: &ServerAddrs) -> Vec<Option<St
         Some(error.to_string())
     }))
     .await
+}
+
+/// Returns the `names` of the `servers` that gossip reports as failed. It forgets those when the
+/// other servers restart, so unlisted ones count too. Empty if ACLs hide the members.
+async fn failed_in_gossip(agent: &AgentClient, servers: &ServerAddrs, names: &[String]) -> String {
+    let members = agent.servers().await.unwrap_or_default();
+    if members.is_empty() {
+        return String::new();
+    }
+    let is_alive = |ip| {
+        members
+            .iter()
+            .any(|it| it.is_alive() && it.ip() == Some(ip))
+    };
+    let failed: Vec<_> = (servers.iter().zip(names))
+        .filter(|(server, _)| !is_alive(server.ip()))
+        .map(|(_, name)| name.as_str())
+        .collect();
+    failed.join(", ")
 }
 
 /// Explains why these servers don't count toward the quorum.

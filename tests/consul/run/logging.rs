@@ -35,6 +35,11 @@ fn shutdown_that_waits_for_the_quorum_logs_repeatedly_and_publishes_one_event() 
             .iter()
             .any(|line| line["missing"] == *down.name)
     );
+    let line = waiting.until("a notice about the failed voter", || {
+        let mut lines = waiting.log().into_iter();
+        lines.find(|line| line["failed"] == *down.name)
+    });
+    assert!(line["message"].as_str().unwrap().contains("convene doctor"));
     let events = kubernetes.events();
     assert_eq!(events.iter().filter(|it| *it == REASON).count(), 1);
 }

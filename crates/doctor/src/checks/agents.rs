@@ -305,6 +305,9 @@ pub fn dead_non_voter(view: &View) -> Option<Finding> {
 pub fn voter_missing(view: &View) -> Option<Finding> {
     view.most_current_server()
         .filter(|(server, _)| server.reports_leader())?;
+    if let Some(finding) = pruned_servers(view) {
+        return Some(finding);
+    }
     let voter_count = view.voters().len();
     let slow_servers = view.slow_servers();
     let fix = if voter_count + slow_servers.len() >= view.servers.len() {
@@ -320,6 +323,35 @@ pub fn voter_missing(view: &View) -> Option<Finding> {
     let blocking = view.server_names_where(|it| blocks_rollout(view, it) && !view.votes(it));
     (voter_count + blocking.len() < view.servers.len())
         .then(|| Finding::for_stateful_set(view, format!("voters: {voter_count}"), fix))
+}
+
+/// Finds running servers that `consul force-leave -prune` has erased from the leader's gossip. The
+/// others admit such a server again only after they have seen it leave or fail, which neither a join
+/// nor a quickly replaced Pod causes. A server that has just started may still be joining.
+fn pruned_servers(view: &View) -> Option<Finding> {
+    let leader = view.leader()?;
+    let (members, raft) = (
+        leader.agent.get()?.members.as_ref()?,
+        &leader.agent.get()?.peers,
+    );
+    Finding::per_server(view, "pod", |server| {
+        let is_pruned = server.has_data()
+            && server.started.is_some_and(|time| !view.is_recent(time))
+            && server.lists_as_alive(leader) == Some(true)
+            && members.iter().all(|member| member.name != server.node_name)
+            && raft
+                .iter()
+                .all(|peer| !server.addresses.contains(&peer.ip()));
+        is_pruned.then(|| {
+            let details = "is running, but the leader has it in neither gossip nor Raft, as after \
+                           `consul force-leave -prune`";
+            let fix = format!(
+                "# its container then restarts, and the server joins again\n{}",
+                commands::leave(view, &server.name)
+            );
+            (details.to_owned(), fix)
+        })
+    })
 }
 
 /// Finds autopilot's dead server cleanup enabled where it can only do harm: the servers keep their

@@ -5,7 +5,7 @@ use super::commands;
 use super::exposure::target_port;
 use super::manifests::has_multiple_servers;
 use super::setup::{self, has_stable_addresses, per_pod_service};
-use crate::cluster::View;
+use crate::cluster::{Server, View};
 use convene_kubernetes::pod::{addresses, is_terminating};
 use convene_pod::discovery::{cluster_ips, is_headless, publishes_not_ready, service_selects};
 use convene_pod::{Form, checks, joined_command, running_containers};
@@ -82,6 +82,9 @@ pub fn advertised_service(view: &View) -> Option<Finding> {
     if view.objects.agent().form == Form::Plain && view.servers.iter().all(|it| it.is_ready) {
         return None;
     }
+    if is_only_raft_peer_ready(view) {
+        return None;
+    }
     let peers = view.agents().flat_map(|(_, agent)| &agent.peers);
     let advertised: BTreeSet<IpAddr> = (view.servers.iter())
         .filter_map(|server| server.addresses.first().copied())
@@ -98,6 +101,16 @@ pub fn advertised_service(view: &View) -> Option<Finding> {
     let objects = services.join(" ");
     (!services.is_empty())
         .then(|| Finding::new(&objects, "", commands::publish_not_ready(view, &objects)))
+}
+
+/// Whether the cluster has one server, which has become Ready without any peer. The replica count
+/// does not show that, because each server may have its own StatefulSet.
+fn is_only_raft_peer_ready(view: &View) -> bool {
+    let [server] = &view.servers[..] else {
+        return false;
+    };
+    let peers = server.agent.get().map(|agent| &agent.peers[..]);
+    server.is_ready && matches!(peers, Some([only]) if server.addresses.contains(&only.ip()))
 }
 
 /// A Service without a selector has endpoints that the user manages.
@@ -149,14 +162,19 @@ pub fn moved_port(view: &View) -> Option<Finding> {
 
 /// Finds servers without a per-Pod Service, whose address changes on every restart.
 pub fn server_address(view: &View) -> Option<Finding> {
-    let servers = view.server_names_where(|server| {
-        server.service.get().is_some() && per_pod_service(view, server).is_none()
-    });
+    let servers: Vec<_> = (view.servers.iter())
+        .filter(|server| server.service.get().is_some() && per_pod_service(view, server).is_none())
+        .collect();
     if servers.is_empty() || !has_multiple_servers(view) {
         return None;
     }
+    // The Service exists, but selects a label that only convene sets.
+    let predates_convene = |server: &&Server| {
+        matches!(server.service.get(), Some(Some(_))) && server.revision != view.rollout.newest
+    };
     let fix = match view.objects.agent().form {
         Form::Plain => add_convene_advice(view),
+        _ if servers.iter().all(predates_convene) => finish_rollout(view, &servers),
         _ if view.objects.is_hashicorps_chart() => {
             "create the Services and the Role: docs/migrate.md#hashicorps-chart".to_owned()
         }
@@ -172,8 +190,26 @@ pub fn server_address(view: &View) -> Option<Finding> {
               deploy/examples/init-container-selector.yaml"
             .to_owned(),
     };
-    let objects: Vec<_> = servers.iter().map(|name| format!("pod/{name}")).collect();
+    let objects: Vec<_> = servers
+        .iter()
+        .map(|it| format!("pod/{}", it.name))
+        .collect();
     Some(Finding::new(objects.join(" "), "", fix))
+}
+
+/// Returns the commands that replace the Pods that the rollout of convene has not reached.
+fn finish_rollout(view: &View, servers: &[&Server]) -> String {
+    let commands = if view.rollout.is_on_delete {
+        commands::delete_pods(view, servers)
+    } else if view.rollout.has_partition {
+        let change = json!({"spec": {"updateStrategy": {"rollingUpdate": {"partition": 0}}}});
+        commands::patch(view, &view.stateful_set_ref(), &change)
+    } else {
+        commands::rollout(view, "status")
+    };
+    format!(
+        "# these Pods use their Services once they are replaced by Pods with convene\n{commands}"
+    )
 }
 
 /// Finds servers that advertise their Pod IP despite having a per-Pod Service. Uses the Raft peer
@@ -395,6 +431,48 @@ pub(super) mod tests {
         assert!(super::advertised_service(&view).is_none());
         view.servers[0].is_ready = false;
         assert!(super::advertised_service(&view).is_some());
+    }
+
+    #[test]
+    fn advertised_service_of_the_only_raft_peer_is_fine_once_it_is_ready() {
+        #[rustfmt::skip]
+        let cases: [(&str, ViewMutation, bool); 3] = [
+            ("a single server", |_| (), false),
+            ("it is not Ready", |view| view.servers[0].is_ready = false, true),
+            ("each server has a StatefulSet", |view| agent(view, 0).peers.push(address(1)), true),
+        ];
+        for (case, change, is_reported) in cases {
+            let mut view = example_cluster(3);
+            advertise_own_service(&mut view, json!({}));
+            view.servers.drain(..2);
+            agent(&mut view, 0).peers = vec!["10.96.0.7:8300".parse().unwrap()];
+            change(&mut view);
+            assert_eq!(
+                super::advertised_service(&view).is_some(),
+                is_reported,
+                "{case}"
+            );
+        }
+    }
+
+    #[test]
+    fn pods_from_before_convene_are_replaced_instead_of_getting_services() {
+        #[rustfmt::skip]
+        let cases: [(ViewMutation, &str); 4] = [
+            (|view| view.rollout.is_on_delete = true, "delete pod consul-server-1"),
+            (|view| view.rollout.has_partition = true, r#""partition":0"#),
+            (|_| (), "rollout status"),
+            (|view| view.servers[1].service = Known::Is(None), "per-Pod Service"),
+        ];
+        for (change, expected) in cases {
+            let mut view = example_cluster(3);
+            let labels = json!({"convene.dev/reachable": null});
+            patch_pod(&mut view, 1, json!({"metadata": {"labels": labels}}));
+            view.servers[1].revision = Some("before-convene".to_owned());
+            change(&mut view);
+            let fix = super::server_address(&view).unwrap().fix;
+            assert!(fix.contains(expected), "{fix}");
+        }
     }
 
     #[test]

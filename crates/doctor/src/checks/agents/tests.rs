@@ -429,3 +429,34 @@ fn rescue_is_not_advised_while_a_rollout_is_stuck_on_a_crashing_pod() {
         assert_eq!(advises(&view, RESCUE), !is_rollout);
     }
 }
+
+#[test]
+fn only_a_pruned_server_is_advised_to_leave() {
+    let prune = |view: &mut View| {
+        view.servers[2].started = LONG_AGO.parse().ok();
+        for number in 0..2 {
+            let agent = agent(view, number);
+            agent.members.as_mut().unwrap().truncate(2);
+            agent.raft.as_mut().unwrap().truncate(2);
+            agent.peers.truncate(2);
+        }
+    };
+    #[rustfmt::skip]
+    let cases: [(&str, ViewMutation, bool); 6] = [
+        ("it was pruned", |_| (), true),
+        ("it has just started", |view| view.servers[2].started = JUST_NOW.parse().ok(), false),
+        ("it has never joined", |view| agent(view, 2).peers.clear(), false),
+        ("it is cut off", |view| agent(view, 2).members.as_mut().unwrap()[0].status = FAILED, false),
+        ("gossip lists it", |view| agent(view, 0).members = agent(view, 2).members.clone(), false),
+        ("it is a Raft peer", |view| agent(view, 0).peers.push(address(2)), false),
+    ];
+    for (case, change, is_advised) in cases {
+        let mut view = example_cluster(3);
+        prune(&mut view);
+        change(&mut view);
+        let fix = super::voter_missing(&view).unwrap().fix;
+        let command = "exec consul-server-2 -c consul -- consul leave";
+        assert_eq!(fix.contains(command), is_advised, "{case}: {fix}");
+        assert_eq!(fix.contains(RESCUE), !is_advised, "{case}: {fix}");
+    }
+}

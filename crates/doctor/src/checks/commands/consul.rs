@@ -104,6 +104,11 @@ fn address_variables(view: &View, server: &Server) -> Vec<String> {
     variables
 }
 
+/// Makes a server's own agent leave the cluster and exit.
+pub fn leave(view: &View, server: &str) -> String {
+    exec_consul(view, server, "consul leave")
+}
+
 pub fn force_leave(view: &View, node_name: &str) -> String {
     consul_cli(view, &format!("force-leave {}", quoted(node_name)))
 }
