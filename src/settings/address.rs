@@ -6,6 +6,9 @@ use convene_consul::sockets::Listeners;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
+/// The settings from which Consul takes the address to advertise, in order of precedence.
+const ADDRESS_KEYS: [&str; 2] = ["advertise_addr", "bind_addr"];
+
 /// Which address the agent advertises.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Advertise {
@@ -100,7 +103,7 @@ pub(super) fn advertise(
     env: &Environment,
     warnings: &mut Vec<String>,
 ) -> Advertise {
-    for key in ["advertise_addr", "bind_addr"] {
+    for key in ADDRESS_KEYS {
         let Some(text) = agent.text(key) else {
             continue;
         };
@@ -117,6 +120,21 @@ pub(super) fn advertise(
         return Advertise::FromAgentConfig(configured_ip);
     }
     Advertise::Auto
+}
+
+/// Moves the Pod IP that the agent's config names to the front. That one is advertised if there is
+/// no per-Pod Service.
+pub(super) fn configured_first(
+    mut pod_ips: Vec<IpAddr>,
+    agent: &AgentConfig,
+    env: &Environment,
+) -> Vec<IpAddr> {
+    let configured = ADDRESS_KEYS
+        .into_iter()
+        .filter_map(|key| parse_address(agent.text(key)?, env))
+        .find(|ip| pod_ips.contains(ip));
+    pod_ips.sort_by_key(|ip| Some(*ip) != configured);
+    pod_ips
 }
 
 /// Returns the host addresses that the agent may use. If `bind_addr` is set, returns only that

@@ -1,7 +1,7 @@
 //! Derives the config from the flags, the agent's command and the [`Environment`], without I/O.
 
 use super::access::{agent_client, http_addr};
-use super::address::{advertise, bound_ips, parse_address, pod_ips_from_env};
+use super::address::{advertise, bound_ips, configured_first, parse_address, pod_ips_from_env};
 use super::args::{DiscoveryArgs, StartArgs};
 use super::{Advertise, Config, Container, Environment, Role, data_dir_of};
 use convene_consul::AgentClient;
@@ -123,7 +123,7 @@ impl Resolved {
         // Outside of Kubernetes, Consul chooses among this host's addresses.
         let consul_selects_address = ips_from_env.is_none() && env.namespace.is_none();
         let (pod_ips, dual_stack_ipv6) = match ips_from_env {
-            Some(ips) => (ips, None),
+            Some(ips) => (configured_first(ips, &agent, env), None),
             None if consul_selects_address => (bound_ips(&agent, env), None),
             None => {
                 let mut source_ips = env.outbound_ips.iter().copied();

@@ -12,7 +12,7 @@ pub(super) fn evaluate(template: &str, interfaces: &[(String, IpAddr)]) -> Optio
         let name = name.trim().trim_matches(['"', '`']);
         return interfaces
             .iter()
-            .find(|(interface, _)| interface == name)
+            .find(|(interface, ip)| interface == name && !is_link_local(*ip))
             .map(|(_, ip)| *ip);
     }
     // Most Pods have a single non-loopback IPv4 address, which a template must yield unless it
@@ -24,12 +24,22 @@ pub(super) fn evaluate(template: &str, interfaces: &[(String, IpAddr)]) -> Optio
     let [IpAddr::V4(only)] = ipv4[..] else {
         return None;
     };
-    let is_dual_stack =
-        (ipv6.iter()).any(|ip| matches!(ip, IpAddr::V6(ip) if !ip.is_unicast_link_local()));
+    // An IPv6 Pod on EKS has such an address for its egress, which most templates pass over.
+    if only.is_link_local() {
+        return None;
+    }
+    let is_dual_stack = ipv6.into_iter().any(|ip| !is_link_local(ip));
     if template.contains("loopback") || is_dual_stack && may_select_ipv6(template, only) {
         return None;
     }
     Some(only.into())
+}
+
+fn is_link_local(ip: IpAddr) -> bool {
+    match ip {
+        IpAddr::V4(ip) => ip.is_link_local(),
+        IpAddr::V6(ip) => ip.is_unicast_link_local(),
+    }
 }
 
 /// Whether a template may pass over `ipv4`, which go-sockaddr otherwise lists first.
@@ -59,7 +69,6 @@ fn may_select_ipv6(template: &str, ipv4: Ipv4Addr) -> bool {
 /// Whether an address is in RFC 6890, which is what go-sockaddr calls private.
 fn is_private(ip: Ipv4Addr) -> bool {
     ip.is_private()
-        || ip.is_link_local()
         || ip.is_documentation()
         || matches!(
             ip.octets(),
@@ -90,7 +99,14 @@ mod tests {
             ("eth0", "10.0.0.1"),
             ("net1", "192.168.0.1"),
         ];
+        let eks = [
+            ("v4if0", "169.254.172.2"),
+            ("eth0", "fe80::1"),
+            ("eth0", "fd00::2"),
+        ];
         for (interfaces, template, expected) in [
+            (&eks, "GetAllInterfaces | attr \"address\"", None),
+            (&eks, "GetInterfaceIP \"eth0\"", Some("fd00::2")),
             (&one_network, "GetPrivateIP", Some("10.0.0.1")),
             (
                 &one_network,

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use support::fake_agent::{agent, fake};
 use support::kubernetes::Kubernetes;
 use support::server::new_ip;
+use support::stateful_set::single_server;
 use support::subcommands::init;
 
 #[test]
@@ -73,5 +74,31 @@ fn server_with_data_keeps_the_family_of_its_virtual_ips() {
             assert_eq!(init(&mut server, &["--expect=1"], &command), 0);
             assert_eq!(server.rendered_config()["bind_addr"], bind);
         }
+    }
+}
+
+#[test]
+fn dual_stack_server_advertises_its_service_or_else_the_address_that_it_binds() {
+    for (has_service, flags, is_ipv6) in [
+        (false, &["-bind=::1"][..], true),
+        (false, &["-bind=::"], false),
+        (false, &["-bind=::1", "-advertise=POD_IP"], false),
+        (true, &["-bind=::1"], false),
+    ] {
+        let (kubernetes, mut server) = single_server();
+        if !has_service {
+            kubernetes.delete("services/consul-server-0");
+        }
+        let ipv4 = server.ip.to_string();
+        server.set("POD_IPS", &format!("{ipv4},::1"));
+        let mut command = agent(&server);
+        command.extend(flags.iter().map(|flag| flag.replace("POD_IP", &ipv4)));
+        assert_eq!(init(&mut server, &[], &command), 0);
+        let expected = if is_ipv6 { "::1" } else { &ipv4 };
+        assert_eq!(
+            server.rendered_config()["advertise_addr"],
+            expected,
+            "{flags:?}"
+        );
     }
 }
