@@ -2,6 +2,7 @@
 
 use super::has_services;
 use crate::read::Servers;
+use crate::read::address::fixed_address;
 use crate::read::rbac::{covered_replicas, generated_namesake, grants_pod_list};
 use crate::values::name;
 use crate::version::is_docker_official_image;
@@ -13,6 +14,7 @@ pub(super) fn notes(servers: &Servers) -> Vec<String> {
         namesake_note(servers),
         dropped_intentions_note(servers),
         post_start_note(servers),
+        fixed_address_note(servers),
         Some(coverage_note(servers)),
     ]
     .into_iter()
@@ -67,6 +69,17 @@ fn post_start_note(servers: &Servers) -> Option<String> {
          Consul must wait for its API. It must wait in the background, because Kubernetes cannot \
          delete a Pod or show its log until the hook has exited. The Pod can then be Ready before \
          your command has run: `(until consul members; do sleep 1; done; COMMAND) >/dev/null 2>&1 &`"
+            .to_owned()
+    })
+}
+
+/// Only a per-Pod Service proves to convene that an address outlives the Pod.
+fn fixed_address_note(servers: &Servers) -> Option<String> {
+    fixed_address(&servers.agent)?;
+    (servers.agent.config.number("bootstrap_expect") != Some(1)).then(|| {
+        "by default, a server that advertises an address of your own leaves the cluster at every \
+         restart, even if that address is stable. To keep its vote, see \
+         docs/statefulset.md#your-own-services"
             .to_owned()
     })
 }

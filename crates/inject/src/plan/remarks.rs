@@ -161,6 +161,13 @@ pub(super) fn next_steps(servers: &Servers, has_services: bool) -> Vec<String> {
                 .to_owned(),
         );
     }
+    let partition = &servers.set["spec"]["updateStrategy"]["rollingUpdate"]["partition"];
+    if let Some(partition @ 1..) = partition.as_u64() {
+        steps.push(format!(
+            "the updateStrategy has the partition {partition}, so `kubectl apply` leaves the Pods \
+             below it unchanged: afterwards, lower the partition to 0"
+        ));
+    }
     steps
 }
 

@@ -105,3 +105,35 @@ fn names_the_stateful_sets_that_may_restart_as_one_cluster() {
     let adopted = inject(&set("east", "-ui")).manifest;
     assert_eq!(named_sets(&[adopted, set("west", "-ui")]), [""; 0]);
 }
+
+#[test]
+fn notes_that_a_server_with_its_own_address_leaves_unless_it_is_alone() {
+    for (address, expect, is_noted) in [
+        ("$(STORE_SERVICE_HOST)", 3, true),
+        ("192.0.2.7", 3, true),
+        ("192.0.2.7", 1, false),
+        ("$(POD_IP)", 3, false),
+    ] {
+        let flags = [
+            format!("-advertise={address}"),
+            format!("-bootstrap-expect={expect}"),
+        ];
+        let mut set = stateful_set(&json!({"args": ["agent", "-server", flags[0], flags[1]]}));
+        set["spec"]["replicas"] = json!(1);
+        let report = report(&set.to_string());
+        assert_eq!(report.contains("#your-own-services"), is_noted, "{flags:?}");
+    }
+}
+
+#[test]
+fn mentions_a_partition_that_leaves_servers_without_convene() {
+    for (partition, is_mentioned) in [(json!(3), true), (json!(0), false), (json!(null), false)] {
+        let mut set = plain();
+        set["spec"]["updateStrategy"] = json!({"rollingUpdate": {"partition": partition}});
+        assert_eq!(report(&set.to_string()).contains("partition"), is_mentioned);
+    }
+}
+
+fn report(manifest: &str) -> String {
+    inject(manifest).report.concat()
+}
