@@ -382,7 +382,7 @@ impl Blocker {
 
     /// A blocker that is expected to clear on its own.
     pub(super) fn transient(problem: impl Into<String>) -> Self {
-        Self::needs_operator(problem, "").with_timeout(180, Needs::Time)
+        Self::needs_operator(problem, "").with_timeout(SignedDuration::from_secs(180), Needs::Time)
     }
 
     /// A blocker for Pods that Kubernetes is still starting or stopping. `None` if `servers` is
@@ -405,12 +405,12 @@ impl Blocker {
         })
     }
 
-    /// Sets how many seconds the rescue waits for this blocker to clear, and the [`Needs`] that
-    /// determines the exit code if it does not.
-    pub(super) fn with_timeout(self, seconds: i64, needs: Needs) -> Self {
+    /// Sets how long the rescue waits for this blocker to clear, and the [`Needs`] that determines
+    /// the exit code if it does not.
+    pub(super) fn with_timeout(self, timeout: SignedDuration, needs: Needs) -> Self {
         Self {
             needs,
-            timeout: SignedDuration::from_secs(seconds),
+            timeout,
             ..self
         }
     }

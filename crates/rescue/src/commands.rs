@@ -631,7 +631,9 @@ impl CommandBuilder<'_> {
         let data = self.view.objects.data_volumes_of(spec);
         let (mounts, mut volumes): (Vec<_>, Vec<_>) =
             data.all().map(|it| (it.mount, it.volume)).unzip();
-        mounts.first()?;
+        if mounts.is_empty() {
+            return None;
+        }
         // One volume can be mounted at both paths.
         volumes.dedup();
         // Minimal resources fit on a full node, but a LimitRange may reject them. If the namespace

@@ -144,12 +144,12 @@ pub(super) fn explain_unhealthy(view: &View, history: &RescueHistory) -> Option<
                 server.name
             );
         }
-        Blocker { advice, ..blocker }.with_timeout(10, Needs::Operator)
+        Blocker { advice, ..blocker }.with_timeout(SignedDuration::from_secs(10), Needs::Operator)
     } else if view.accepts_writes() {
-        blocker.with_timeout(180, Needs::AllServers)
+        blocker.with_timeout(SignedDuration::from_secs(180), Needs::AllServers)
     } else {
         // There is no leader, but none can be forced while a majority of the voters have their
         // data. Give those voters time to elect one.
-        blocker.with_timeout(60, Needs::Operator)
+        blocker.with_timeout(SignedDuration::from_secs(60), Needs::Operator)
     })
 }

@@ -236,7 +236,8 @@ impl Shutdown<'_> {
                 .filter(|member| member.name == config.node_name());
             Some(!own_entries.any(|member| member.is_alive()))
         });
-        join_all(queries).await.into_iter().flatten().max()
+        let responses = Vec::from_iter(join_all(queries).await.into_iter().flatten());
+        (!responses.is_empty()).then(|| responses.contains(&true))
     }
 
     /// Records a confirmed leave, and releases the restart lock if this server will not return.

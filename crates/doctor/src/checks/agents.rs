@@ -129,7 +129,9 @@ pub fn servers_not_tracking_leader(view: &View) -> Vec<&Server> {
 pub fn leader_not_tracked(view: &View) -> Option<Finding> {
     let leader = view.leader()?;
     let servers = servers_not_tracking_leader(view);
-    servers.first()?;
+    if servers.is_empty() {
+        return None;
+    }
     let objects: Vec<_> = (servers.iter())
         .map(|server| format!("pod/{}", server.name))
         .collect();

@@ -41,7 +41,9 @@ pub fn certificate_rejected(view: &View) -> Option<Finding> {
     });
     let details = [expiry_message.as_deref(), usage_message.as_deref(), line];
     let details = Vec::from_iter(details.into_iter().flatten());
-    details.first()?;
+    if details.is_empty() {
+        return None;
+    }
     let fix = if view.objects.consul_secure_pod.is_some() {
         let delete_command = commands::delete(
             view,
@@ -82,7 +84,9 @@ pub fn certificate_unsupported(view: &View) -> Option<Finding> {
             Some((server, format!("{}: {cause}", server.name)))
         })
         .unzip();
-    servers.first()?;
+    if servers.is_empty() {
+        return None;
+    }
     let fix = format!(
         "# reissue each certificate with the same CA, key and names. This needs OpenSSL 3\n\
          {REISSUE_COMMAND}\n\

@@ -230,14 +230,18 @@ impl Finding {
     /// Removes the servers that `cause` affects. A finding about the whole cluster affects all of
     /// them. `None` if nothing remains.
     pub(super) fn without_servers_of(mut self, cause: &Self) -> Option<Self> {
-        cause.parts.first()?;
+        if cause.parts.is_empty() {
+            return None;
+        }
         self.parts
             .retain(|part| cause.parts.iter().all(|other| other.server != part.server));
         Self::merged(self.parts)
     }
 
     fn merged(parts: Vec<ServerFinding>) -> Option<Self> {
-        parts.first()?;
+        if parts.is_empty() {
+            return None;
+        }
         // The fixes of several servers often have lines in common. Print those only once.
         let mut fix_lines = Vec::new();
         for part in &parts {

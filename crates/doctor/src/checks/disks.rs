@@ -198,7 +198,9 @@ fn data_permission_error<'a>(view: &View, server: &'a Server) -> Option<&'a str>
 pub fn data_not_readable(view: &View) -> Option<Finding> {
     let objects = &view.objects;
     let mounts = Vec::from_iter(objects.data_volumes().all().map(|it| it.mount));
-    mounts.first()?;
+    if mounts.is_empty() {
+        return None;
+    }
     let container_context = objects
         .container()
         .security_context

@@ -36,7 +36,9 @@ pub fn foreign_servers(view: &View) -> Option<Finding> {
             ));
         }
     }
-    details.first()?;
+    if details.is_empty() {
+        return None;
+    }
     let fix = "first back up the data of each server. Then separate the clusters, and give each \
                its own gossip key or datacenter name: docs/recovery.md#two-clusters-have-merged\n\
                to run them as one cluster on purpose, add the other namespace to retry_join or \

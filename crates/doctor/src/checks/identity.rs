@@ -12,7 +12,9 @@ const REMOVE_ID_ADVICE: &str = "remove -node-id or node_id from the Consul confi
 /// Finds servers that wait to start because their configured node ID differs from the stored one.
 pub fn waits_with_new_id(view: &View) -> Option<Finding> {
     let waiting = view.server_names_where(|server| server.is_waiting_for(Reason::NodeIdChanged));
-    waiting.first()?;
+    if waiting.is_empty() {
+        return None;
+    }
     Some(Finding::for_stateful_set(
         view,
         format!("the data of {} is untouched", waiting.join(", ")),
@@ -27,7 +29,9 @@ pub fn started_with_new_id(view: &View) -> Option<Finding> {
         let mut log = server.log.items_or_empty().iter();
         server.has_data() && log.any(|line| line.text.contains(&reason))
     });
-    server_names.first()?;
+    if server_names.is_empty() {
+        return None;
+    }
     let fix = format!("{REMOVE_ID_ADVICE}: each server already stores its node ID on its volume");
     Some(Finding::for_stateful_set(
         view,
@@ -81,7 +85,9 @@ fn remove_id_command(view: &View, server: &Server) -> Option<String> {
 
 pub fn same_node_name(view: &View) -> Option<Finding> {
     let servers = servers_sharing(view, |settings| settings.node_name.as_ref());
-    servers.first()?;
+    if servers.is_empty() {
+        return None;
+    }
     Some(Finding::for_stateful_set(
         view,
         format!("-node or node_name is the same on {}", names(servers)),

@@ -99,7 +99,9 @@ pub fn clients_gossip_key(view: &View) -> Option<Finding> {
         }
         client_fixes.push(commands::delete_client(view, &namespace, &name));
     }
-    objects.first()?;
+    if objects.is_empty() {
+        return None;
+    }
     let fixes: Vec<_> = copy_secret_commands
         .into_iter()
         .chain(client_fixes)

@@ -86,7 +86,9 @@ pub fn stale_key_blocks_join(view: &View) -> Option<Finding> {
 
 fn missed_rotation(view: &View) -> Option<Finding> {
     let servers = servers_that_missed_key_rotation(view);
-    servers.first()?;
+    if servers.is_empty() {
+        return None;
+    }
     let mut fix = vec!["# without its keyring, a server starts with the configured key".to_owned()];
     for server in &servers {
         fix.push(commands::move_keyring_aside(view, server));
@@ -115,7 +117,9 @@ fn has_stale_key(server: &Server) -> bool {
 
 fn stale_key_finding(view: &View) -> Option<Finding> {
     let stale_servers = Vec::from_iter(view.servers.iter().filter(|server| has_stale_key(server)));
-    stale_servers.first()?;
+    if stale_servers.is_empty() {
+        return None;
+    }
     let fix = if view.objects.consul_secure_pod.is_some() {
         format!(
             "# this makes all agents use the key of the Secret, without a restart\n\

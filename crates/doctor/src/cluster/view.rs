@@ -113,7 +113,9 @@ impl View {
     /// The replica count that also starts the servers outside the replica range. `None` if there
     /// are no such servers.
     pub fn replicas_for_all_servers(&self) -> Option<usize> {
-        self.outside_replica_range.first()?;
+        if self.outside_replica_range.is_empty() {
+            return None;
+        }
         let last_ordinal = self.all_servers().map(|server| server.ordinal).max()?;
         Some(last_ordinal.saturating_sub(self.first_ordinal) as usize + 1)
     }

@@ -19,6 +19,7 @@ use convene_doctor::cluster::loss::ServerData;
 use convene_doctor::cluster::{PodState, Server, Storage, Voter, names};
 use convene_doctor::kubectl::quoted;
 use convene_kubernetes::stateful_set::marker_name;
+use k8s_openapi::jiff::SignedDuration;
 
 /// Makes the server with the newest log the only member, if there is no leader and no quorum.
 pub fn force_leader(situation: &Situation) -> RuleResult {
@@ -443,9 +444,8 @@ pub fn fence_all_lost(situation: &Situation) -> RuleResult {
         if !server.is_down() {
             let problem = format!("{} {}", server.name, situation.view.role_text(server));
             let advice = "Its agent may be running with its data. Restore access to it.";
-            return Err(
-                Blocker::needs_operator(problem, advice).with_timeout(60, Needs::Connectivity)
-            );
+            return Err(Blocker::needs_operator(problem, advice)
+                .with_timeout(SignedDuration::from_secs(60), Needs::Connectivity));
         }
         steps.extend(fence(situation, server)?);
     }

@@ -4,6 +4,7 @@ use super::situation::{RuleResult, Situation, server_names};
 use crate::action::{Action, Blocker, Needs};
 use convene_doctor::checks::{Problem, is_found};
 use convene_doctor::cluster::DiskState;
+use k8s_openapi::jiff::SignedDuration;
 
 /// Saves the data and stops the rescue if a disk is full. No action frees space, and most would
 /// write to the disk. Does not apply if Consul accepts writes and a server was declared lost, so
@@ -34,7 +35,7 @@ pub fn block_on_full_disk(situation: &Situation) -> RuleResult {
             .iter()
             .map(|server| server.disk.get());
         if disks.all(|disk| disk.and_then(DiskState::has_room) == Some(true)) {
-            return Err(blocker.with_timeout(70, Needs::Operator));
+            return Err(blocker.with_timeout(SignedDuration::from_secs(70), Needs::Operator));
         }
         return Err(blocker);
     }

@@ -7,6 +7,7 @@ use super::situation::{RuleResult, Situation, server_names};
 use crate::action::{Action, Blocker, Consent, Loss, Needs};
 use convene_doctor::checks::rescue_command;
 use convene_doctor::cluster::{DataCounts, RaftRole, Server, names};
+use k8s_openapi::jiff::SignedDuration;
 use std::cmp::Reverse;
 
 /// Plans to replace the data of all other clusters with a copy from the cluster that is kept.
@@ -21,7 +22,7 @@ pub fn merge_split(situation: &Situation) -> RuleResult {
             problem,
             "Set CONSUL_HTTP_TOKEN to a token with operator:read.",
         )
-        .with_timeout(30, Needs::Operator)
+        .with_timeout(SignedDuration::from_secs(30), Needs::Operator)
     })?;
     if clusters.len() < 2 {
         return Ok(Vec::new());
@@ -54,7 +55,8 @@ pub fn merge_split(situation: &Situation) -> RuleResult {
     {
         let problem = format!("{problem}, and {} {}", server.name, view.role_text(server));
         let advice = "Cannot determine which cluster this server belongs to. Restart it.";
-        return Err(Blocker::needs_operator(problem, advice).with_timeout(60, Needs::Operator));
+        return Err(Blocker::needs_operator(problem, advice)
+            .with_timeout(SignedDuration::from_secs(60), Needs::Operator));
     }
     let Some(kept_index) = choose_kept_cluster(situation, &clusters) else {
         return Err(operator_choice_blocker(situation, &problem, &clusters));
@@ -179,7 +181,10 @@ fn operator_choice_blocker(
         .all(|cluster| data_counts(cluster).is_some());
     Blocker::needs_operator(problem, advice)
         // Two seconds are enough to confirm the problem with another view.
-        .with_timeout(if all_counts_known { 2 } else { 15 }, Needs::Operator)
+        .with_timeout(
+            SignedDuration::from_secs(if all_counts_known { 2 } else { 15 }),
+            Needs::Operator,
+        )
 }
 
 /// Returns the servers that must be suspended before any of them receives new data. Otherwise the
@@ -217,7 +222,7 @@ pub fn require_restartable(server: &Server) -> Result<(), Blocker> {
             format!("cannot access the files of {}: {why}", server.name),
             "",
         )
-        .with_timeout(30, Needs::Connectivity),
+        .with_timeout(SignedDuration::from_secs(30), Needs::Connectivity),
         None => Blocker::needs_operator(
             format!(
                 "the data of {} would not survive a restart of its container",

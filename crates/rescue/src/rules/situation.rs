@@ -151,7 +151,7 @@ impl<'a> Situation<'a> {
                 names(servers.iter().copied())
             );
             Blocker::needs_operator(problem, "Set CONSUL_HTTP_TOKEN to a token with agent:read.")
-                .with_timeout(30, Needs::Operator)
+                .with_timeout(SignedDuration::from_secs(30), Needs::Operator)
         })
     }
 
@@ -219,9 +219,9 @@ impl<'a> Situation<'a> {
         Err(match unresponsive.next() {
             None => blocker,
             Some(server) if server.disk.get().is_some() => {
-                blocker.with_timeout(60, Needs::Operator)
+                blocker.with_timeout(SignedDuration::from_secs(60), Needs::Operator)
             }
-            Some(_) => blocker.with_timeout(60, Needs::Connectivity),
+            Some(_) => blocker.with_timeout(SignedDuration::from_secs(60), Needs::Connectivity),
         })
     }
 }
