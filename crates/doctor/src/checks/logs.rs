@@ -5,14 +5,13 @@ use super::check::Finding;
 use super::commands;
 use super::gossip_keys::KeySplit;
 use super::log_search::{ongoing_join_error, repeated_log_line, server_join_error};
-use super::secrets::{GOSSIP_SECRET, mounts_gossip_secret, stale_key_blocks_join};
+use super::secrets::{GOSSIP_SECRET, may_use_secret, mounts_gossip_secret, stale_key_blocks_join};
 use crate::cluster::View;
 use crate::cluster::other_pods::has_consul_container;
 use convene_consul::log::{self, LogPattern, is_gossip_key_error, sender_ip};
 use convene_kubernetes::pod::{addresses, is_ready};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
-use serde_json::json;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
@@ -139,8 +138,8 @@ fn clients_with_wrong_key(view: &View) -> BTreeSet<IpAddr> {
 /// Whether the servers get their gossip key from a Secret, while this client's Pod uses no Secret
 /// at all.
 fn has_no_secret(view: &View, client: &Pod) -> bool {
-    let spec = json!(client.spec).to_string();
-    mounts_gossip_secret(view.objects.pod_spec()) && !spec.contains("\"secret")
+    mounts_gossip_secret(view.objects.pod_spec())
+        && !client.spec.as_ref().is_some_and(may_use_secret)
 }
 
 /// Returns the Pod that has `address` and runs a Consul agent.

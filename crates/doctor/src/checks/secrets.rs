@@ -8,7 +8,6 @@ use convene_kubernetes::pod::is_ready;
 use convene_report::Reason;
 use k8s_openapi::api::core::v1::PodSpec;
 use k8s_openapi::jiff::SignedDuration;
-use serde_json::json;
 
 /// The Secret of deploy/components/gossip-encryption. Its `gossip.json` entry holds the agents'
 /// `encrypt` setting.
@@ -36,8 +35,34 @@ pub fn unusable_secret(view: &View) -> Option<Finding> {
 }
 
 pub(super) fn mounts_gossip_secret(pod: &PodSpec) -> bool {
-    let volumes = json!(pod.volumes).to_string();
-    volumes.contains(&format!("\"{GOSSIP_SECRET}\""))
+    mounted_secrets(pod).any(|name| name == GOSSIP_SECRET)
+}
+
+/// Whether a Pod gets a Secret through a volume or an environment variable. A CSI volume counts
+/// too, because it may hold the secrets of an external store.
+pub(super) fn may_use_secret(pod: &PodSpec) -> bool {
+    let mut containers = pod
+        .containers
+        .iter()
+        .chain(pod.init_containers.iter().flatten());
+    mounted_secrets(pod).next().is_some()
+        || pod.volumes.iter().flatten().any(|it| it.csi.is_some())
+        || containers.any(|container| {
+            let variables = container.env.iter().flatten();
+            let mut values = variables.filter_map(|it| it.value_from.as_ref());
+            let mut sources = container.env_from.iter().flatten();
+            values.any(|it| it.secret_key_ref.is_some())
+                || sources.any(|it| it.secret_ref.is_some())
+        })
+}
+
+/// Returns the names of the Secrets in a Pod's volumes.
+fn mounted_secrets(pod: &PodSpec) -> impl Iterator<Item = &String> {
+    pod.volumes.iter().flatten().flat_map(|volume| {
+        let whole = volume.secret.iter().flat_map(|it| &it.secret_name);
+        let sources = volume.projected.iter().flat_map(|it| &it.sources).flatten();
+        whole.chain(sources.filter_map(|it| Some(&it.secret.as_ref()?.name)))
+    })
 }
 
 /// Finds servers that mount the gossip Secret but have no gossip key. A likely cause is a misnamed
