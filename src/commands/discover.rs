@@ -1,22 +1,19 @@
 //! `convene discover`: prints the other servers as a table or as JSON, and exits with 1 if there
-//! are none. Alongside a running agent, it also reports misconfigurations of its discovery, its
-//! TLS files and its ACL token. `convene doctor` parses these reports.
+//! are none. Alongside a running agent, it also prints that agent's [`diagnosis`].
+
+mod diagnosis;
 
 use super::{exit_code, find_agent, init_mismatch, log_config_warnings};
 use crate::cli::{DiscoverArgs, Output};
-use crate::lifecycle::context::{Context, DisklessContext};
+use crate::lifecycle::context::Context;
 use crate::lifecycle::kubernetes::KubeApi;
 use crate::lifecycle::peers::{self, Search};
-use crate::lifecycle::wiring;
 use crate::volume::DataDir;
-use convene_consul::AgentClient;
-use convene_consul::rpc::diagnose_certificate;
 use convene_kubernetes::Kube;
 use convene_network::dns::Dns;
-use convene_report::{Failure, Reason};
-use convene_rules::discovery::{Discovery, Peer, PeerStatus};
-use convene_rules::monitor::state::unauthorized_failure;
-use convene_rules::volume::PersistedState;
+use convene_report::Failure;
+use convene_rules::discovery::Peer;
+use diagnosis::{Diagnosis, Problem};
 use serde_json::json;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -46,23 +43,17 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
         .chain(service.addresses)
         .collect();
     let mut discovery = Search::new(&context).discover(&own_addresses).await;
-    let mut problems = Vec::from_iter(init_mismatch(&agent));
-    let mut denied = Vec::new();
+    let mut diagnosis = Diagnosis::default();
+    diagnosis.add(init_mismatch(&agent));
     // Diagnose the agent only if discovery used the sources that the agent itself uses. They come
     // from the state file, unless `--discover` overrides them.
     if let Some(state) = agent.state.filter(|state| state.discovery.is_some())
         && agent.command.is_some()
         && args.discovery.sources().is_empty()
     {
-        problems.extend(diagnose_agent(&context, &discovery, &state).await);
-        // Three more requests to an unavailable API would only wait for their timeout.
-        let is_api_available = problems
-            .iter()
-            .all(|problem| problem.reason != Reason::KubernetesUnavailable);
-        if config.is_server() && is_api_available {
-            denied = wiring::denied_reads(&context).await;
-        }
+        diagnosis.examine(&context, &discovery, &state).await;
     }
+    let Diagnosis { problems, denied } = diagnosis;
     peers::merge_by_pod(&context, &mut discovery).await;
     let hints = peers::hints(&discovery, config);
     match args.output {
@@ -71,18 +62,18 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
             for line in discovery.failures.iter().chain(&hints) {
                 if !problems
                     .iter()
-                    .any(|problem| problem.message.contains(line))
+                    .any(|problem| problem.failure.message.contains(line))
                 {
                     print_line!("{line}");
                 }
             }
-            for problem in &problems {
-                print_line!("{}: {problem}", problem.reason);
+            for Problem { failure, .. } in &problems {
+                print_line!("{}: {failure}", failure.reason);
             }
         }
         Output::Json => {
             let peers: Vec<_> = discovery.peers.iter().map(as_json).collect();
-            let problems: Vec<_> = problems.iter().map(problem_as_json).collect();
+            let problems: Vec<_> = problems.iter().map(Problem::as_json).collect();
             let report = json!({
                 "peers": peers,
                 "failures": discovery.failures,
@@ -94,71 +85,6 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
         }
     }
     Ok(exit_code(!discovery.peers.is_empty()))
-}
-
-/// Looks for misconfigurations that keep the local agent from joining the cluster or, once it has
-/// joined, that will do harm at its next restart or lost disk.
-async fn diagnose_agent(
-    context: &DisklessContext,
-    discovery: &Discovery,
-    state: &PersistedState,
-) -> Vec<Failure> {
-    let Context { config, consul, .. } = context;
-    let mut problems = Vec::new();
-    if config.is_server() {
-        problems.extend(wiring::api_unavailable(context).await);
-    }
-    // In HashiCorp's chart, the token comes from the Kubernetes API.
-    let is_token_readable = problems.is_empty() || config.bootstrap_token_secret(consul).is_none();
-    if config.is_server() && problems.is_empty() {
-        problems.extend(wiring::role_incomplete(context).await);
-    }
-    if let Ok(Some(_)) = consul.leader().await {
-        if config.is_server() {
-            problems.extend(diagnose_tls_files(consul, discovery));
-            if is_token_readable {
-                problems.extend(wiring::diagnose_token(consul).await);
-            }
-            if let Ok(raft_peers) = consul.raft_peers().await {
-                problems.extend(wiring::diagnose_sources(
-                    config,
-                    discovery,
-                    raft_peers.len(),
-                ));
-            }
-        }
-        return problems;
-    }
-    if config.is_client()
-        && config.expect().is_some()
-        && !discovery.peers.iter().any(Peer::is_running)
-    {
-        problems.push(Failure::new(
-            Reason::NotAServer,
-            "this agent has --expect, but runs as a client, and finds no server: if it should be \
-             a server, add -server to Consul's command",
-        ));
-    }
-    problems.extend(wiring::diagnose(config, discovery, state.in_cluster).await);
-    problems
-}
-
-/// Reports TLS files with which a working server could not rejoin after a restart. Its agent still
-/// uses the files that it has loaded, while this process has read the current ones.
-///
-/// A failed handshake does not count if any peer responds, because the fault is then the other
-/// side's.
-fn diagnose_tls_files(consul: &AgentClient, discovery: &Discovery) -> Option<Failure> {
-    if let Some(problem) = diagnose_certificate(consul.rpc_tls.as_ref()?, &consul.rpc_server_name) {
-        return Some(problem);
-    }
-    if discovery.peers.iter().any(Peer::responds) {
-        return None;
-    }
-    let mut peers = discovery.peers.iter();
-    let peer = peers.find(|peer| matches!(peer.status, PeerStatus::TlsFailed(_)))?;
-    let message = format!("with the current TLS files, {} {}", peer.name, peer.status);
-    Some(Failure::new(Reason::CertificateUnusable, message))
 }
 
 /// Prints a header and one line for each server. Prints nothing if there is no server.
@@ -196,13 +122,5 @@ fn as_json(peer: &Peer) -> serde_json::Value {
         "message": peer.status.to_string(),
         "leader": view.and_then(|view| view.leader),
         "raft_peers": view.map(|view| &view.raft_peers),
-    })
-}
-
-fn problem_as_json(problem: &Failure) -> serde_json::Value {
-    json!({
-        "reason": problem.reason.to_string(),
-        "message": problem.message,
-        "unauthorized": *problem == unauthorized_failure(),
     })
 }

@@ -234,7 +234,7 @@ async fn wait_for_start<'a>(
 async fn find_cause(context: &Context, facts: &StartFacts<'_>, reason: Reason) -> Option<Failure> {
     let config = &context.config;
     match reason {
-        Reason::ClusterMarkerUnreadable => wiring::api_unavailable(context).await,
+        Reason::ClusterMarkerUnreadable => wiring::api_problem(context).await.map(Failure::from),
         Reason::PeerUnknown => wiring::diagnose_discovery(config, &facts.discovery, false),
         // These waits end only when discovery finds a server of the existing cluster.
         Reason::ClusterMarkerExists

@@ -143,13 +143,29 @@ pub fn diagnose_sources(
     }
 }
 
+/// Why this Pod cannot use the Kubernetes API.
+pub enum ApiProblem {
+    /// The API rejects the Pod's token.
+    Unauthorized,
+    Unavailable(Failure),
+}
+
+impl From<ApiProblem> for Failure {
+    fn from(problem: ApiProblem) -> Self {
+        match problem {
+            ApiProblem::Unauthorized => unauthorized_failure(),
+            ApiProblem::Unavailable(failure) => failure,
+        }
+    }
+}
+
 /// Tests whether this Pod can use the Kubernetes API. Missing RBAC permissions and a missing
 /// ServiceAccount token are supported setups, so neither is reported as a failure.
-pub async fn api_unavailable(context: &DisklessContext) -> Option<Failure> {
+pub async fn api_problem(context: &DisklessContext) -> Option<ApiProblem> {
     if context.config.namespace().is_some()
         && let Some(problem) = context.kube.credentials_problem()
     {
-        return Some(problem);
+        return Some(ApiProblem::Unavailable(problem));
     }
     let pod_name = context.config.pod_name();
     let mut error = context.kube.get::<Pod>(pod_name).await.err()?;
@@ -158,7 +174,7 @@ pub async fn api_unavailable(context: &DisklessContext) -> Option<Failure> {
         error = context.kube.get::<Pod>(pod_name).await.err()?;
     }
     match error {
-        Error::Unauthorized(_) => return Some(unauthorized_failure()),
+        Error::Unauthorized(_) => return Some(ApiProblem::Unauthorized),
         Error::Failed(_) => {}
         _ => return None,
     }
@@ -166,7 +182,8 @@ pub async fn api_unavailable(context: &DisklessContext) -> Option<Failure> {
         "this Pod cannot use the Kubernetes API: {error}. If a NetworkPolicy restricts egress, \
          allow the address and port that `kubectl get endpointslices kubernetes -n default` shows"
     );
-    Some(Failure::new(Reason::KubernetesUnavailable, message))
+    let failure = Failure::new(Reason::KubernetesUnavailable, message);
+    Some(ApiProblem::Unavailable(failure))
 }
 
 /// Reports a server that has part of its Role, but may not read its StatefulSet. Running without
