@@ -119,98 +119,32 @@ fn list_tree(path: &Path) -> Vec<String> {
 #[test]
 fn no_write_or_delete_follows_a_symlink() {
     type Operation = fn(&DataDir) -> bool;
-    // The symlink in the data directory, its target in a directory outside (empty for that
-    // directory itself), an operation, and whether the operation succeeds.
-    let cases: &[(&str, &str, Operation, bool)] = &[
-        (
-            LOCK,
-            "file",
-            |data| matches!(data.try_lock(), Ok(Some(_))),
-            true,
-        ),
-        (
-            LOCK,
-            "missing",
-            |data| matches!(data.try_lock(), Ok(Some(_))),
-            true,
-        ),
-        (DISK_CHECK, "file", |data| data.check_disk().is_ok(), true),
-        (
-            LOG_APPLIED,
-            "file",
-            |data| data.write_without_fsync(LOG_APPLIED, "a").is_ok(),
-            true,
-        ),
-        (
-            "node-id",
-            "file",
-            |data| data.write(NODE_ID, "a").is_ok(),
-            true,
-        ),
-        (
-            "node-id.new",
-            "file",
-            |data| data.write(NODE_ID, "a").is_ok(),
-            true,
-        ),
-        (
-            "a.snap",
-            "file",
-            |data| data.create_private("a.snap").is_ok(),
-            true,
-        ),
-        (
-            STATE,
-            "file",
-            |data| {
-                data.touch_state();
-                true
-            },
-            true,
-        ),
-        (
-            "serf",
-            "",
-            |data| data.delete_directory("serf").is_ok(),
-            true,
-        ),
-        ("serf", "", |data| data.archive().is_ok(), true),
-        (
-            LOG_COPY,
-            "",
-            |data| data.copy_raft_data(LOG_COPY).is_ok(),
-            true,
-        ),
-        (ARCHIVE, "", |data| data.archive().is_ok(), false),
-        (
-            ARCHIVE,
-            "",
-            |data| data.copy_raft_to_archive().is_ok(),
-            false,
-        ),
-        (DIRECTORY, "", |data| data.try_lock().is_ok(), false),
-        (DIRECTORY, "", |data| data.write(STATE, "a").is_ok(), false),
-        (DIRECTORY, "", |data| data.check_disk().is_ok(), false),
-        (
-            DIRECTORY,
-            "",
-            |data| data.delete_file("convene/file").is_ok(),
-            false,
-        ),
-        (
-            DIRECTORY,
-            "",
-            |data| data.delete_directory("convene/directory").is_ok(),
-            false,
-        ),
-        (
-            DIRECTORY,
-            "",
-            |data| data.rename("convene/file", "file").is_ok(),
-            false,
-        ),
+    // The operation's name, the symlink in the data directory, its target in a directory outside
+    // (empty for that directory itself), the operation, and whether it succeeds.
+    #[rustfmt::skip]
+    let cases: &[(&str, &str, &str, Operation, bool)] = &[
+        ("lock", LOCK, "file", |data| matches!(data.try_lock(), Ok(Some(_))), true),
+        ("lock", LOCK, "missing", |data| matches!(data.try_lock(), Ok(Some(_))), true),
+        ("check the disk", DISK_CHECK, "file", |data| data.check_disk().is_ok(), true),
+        ("write without fsync", LOG_APPLIED, "file", |data| data.write_without_fsync(LOG_APPLIED, "a").is_ok(), true),
+        ("write", "node-id", "file", |data| data.write(NODE_ID, "a").is_ok(), true),
+        ("write", "node-id.new", "file", |data| data.write(NODE_ID, "a").is_ok(), true),
+        ("create", "a.snap", "file", |data| data.create_private("a.snap").is_ok(), true),
+        ("touch", STATE, "file", |data| { data.touch_state(); true }, true),
+        ("delete a directory", "serf", "", |data| data.delete_directory("serf").is_ok(), true),
+        ("archive", "serf", "", |data| data.archive().is_ok(), true),
+        ("copy the log", LOG_COPY, "", |data| data.copy_raft_data(LOG_COPY).is_ok(), true),
+        ("archive", ARCHIVE, "", |data| data.archive().is_ok(), false),
+        ("copy to the archive", ARCHIVE, "", |data| data.copy_raft_to_archive().is_ok(), false),
+        ("lock", DIRECTORY, "", |data| data.try_lock().is_ok(), false),
+        ("write", DIRECTORY, "", |data| data.write(STATE, "a").is_ok(), false),
+        ("check the disk", DIRECTORY, "", |data| data.check_disk().is_ok(), false),
+        ("delete a file", DIRECTORY, "", |data| data.delete_file("convene/file").is_ok(), false),
+        ("delete a directory", DIRECTORY, "", |data| data.delete_directory("convene/directory").is_ok(), false),
+        ("rename", DIRECTORY, "", |data| data.rename("convene/file", "file").is_ok(), false),
     ];
-    for (number, (link, target, operation, succeeds)) in cases.iter().enumerate() {
+    for (name, link, target, operation, succeeds) in cases {
+        let case = format!("{name}, with {link} linked to outside/{target}");
         let (inside, outside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         fs::create_dir(outside.path().join("directory")).unwrap();
         let file = File::create(outside.path().join("file")).unwrap();
@@ -223,8 +157,8 @@ fn no_write_or_delete_follows_a_symlink() {
         symlink(outside.path().join(target), link).unwrap();
 
         let before = list_tree(outside.path());
-        assert_eq!(operation(&data), *succeeds, "case {number}");
-        assert_eq!(list_tree(outside.path()), before, "case {number}");
+        assert_eq!(operation(&data), *succeeds, "{case}");
+        assert_eq!(list_tree(outside.path()), before, "{case}");
     }
 }
 

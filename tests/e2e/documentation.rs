@@ -55,7 +55,7 @@ fn manifest(example: &Value, directory: &Path) -> (&'static str, Value) {
         return ("kustomization.yaml", example);
     }
     // The example is a fragment of a Pod or a container.
-    let is_pod = !example["spec"].is_null();
+    let is_pod = !example["spec"].is_null() || !example["metadata"].is_null();
     let mut container = if is_pod { json!({}) } else { example.clone() };
     container["name"] = json!("app");
     container["image"] = json!(IMAGES[2]);
@@ -78,7 +78,8 @@ fn kubernetes_accepts_every_example() {
     ));
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
     let mut count = 0;
-    for page in fs::read_dir(docs).unwrap() {
+    let directories = [docs.join("reference"), docs];
+    for page in directories.iter().flat_map(|it| fs::read_dir(it).unwrap()) {
         let page = page.unwrap().path();
         if page.extension().is_none_or(|end| end != "md") {
             continue;
