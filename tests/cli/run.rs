@@ -11,7 +11,7 @@ mod stand_in;
 mod stateful_sets;
 mod versions;
 
-use nix::sys::signal::{Signal, kill, killpg};
+use nix::sys::signal::{Signal, killpg};
 use serde_json::{Value, json};
 use std::fs::{self, Permissions};
 use std::net::SocketAddr;
@@ -270,7 +270,7 @@ fn assert_all_exit_with_convene(wrapper: [&str; 2]) {
     until_up(&server);
     let all = descendants(server.pid());
     assert!(all.len() > 1, "{all:?}");
-    kill(server.pid(), Signal::SIGKILL).unwrap();
+    server.signal(Signal::SIGKILL);
     server.until("all processes to exit", || {
         all.iter().all(|pid| has_exited(*pid)).then_some(())
     });

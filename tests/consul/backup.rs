@@ -46,7 +46,8 @@ impl Job {
             .args(["--config=/dev/null", "--addr", &job.address()])
             .arg(job.file("bucket"));
         job.bucket.spawn(serve);
-        until("the bucket", || TcpStream::connect(job.address()).ok());
+        job.bucket
+            .until("the bucket", || TcpStream::connect(job.address()).ok());
         job.use_key("right-secret");
         job
     }

@@ -93,7 +93,7 @@ impl SecretsHarness {
         // The first reconciliation to finish may have started before this call.
         for _ in 0..2 {
             let _ = fs::remove_file(self.path("tmp/complete"));
-            until("a reconciliation", || {
+            self.secrets.until("a reconciliation", || {
                 self.path("tmp/complete").exists().then_some(())
             });
         }
@@ -112,7 +112,7 @@ impl SecretsHarness {
 
     /// Waits until a Secret or ConfigMap has a value, and returns that value.
     pub fn until_value(&self, name: &str, key: &str) -> String {
-        until(key, || {
+        self.secrets.until(key, || {
             Some(self.value(name, key)).filter(|text| !text.is_empty())
         })
     }

@@ -17,6 +17,7 @@ use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -47,6 +48,8 @@ pub struct LocalServer {
     directory: TempDir,
     variables: Vec<(String, String)>,
     process: Option<Child>,
+    /// Whether the test has sent the process a signal, after which it may exit.
+    was_signalled: AtomicBool,
     /// The lengths of stdout and stderr when the latest process started.
     log_offsets: [usize; 2],
 }
@@ -70,6 +73,7 @@ impl LocalServer {
             directory,
             variables: Vec::new(),
             process: None,
+            was_signalled: AtomicBool::new(false),
             log_offsets: [0; 2],
         }
     }
@@ -166,6 +170,7 @@ impl LocalServer {
     /// Starts a command as this server's process.
     pub fn spawn(&mut self, mut command: Command) {
         assert!(self.process.is_none(), "{} is already running", self.name);
+        self.was_signalled.store(false, Relaxed);
         self.log_offsets = LOGS.map(|name| self.read_log(name, 0).len());
         let open = |name: &str| {
             File::options()
@@ -207,6 +212,7 @@ impl LocalServer {
 
     /// Sends a signal to convene.
     pub fn signal(&self, signal: Signal) {
+        self.was_signalled.store(true, Relaxed);
         kill(self.pid(), signal).unwrap();
     }
 
@@ -230,6 +236,7 @@ impl LocalServer {
 
     /// Sends a signal to convene and its agent.
     pub fn signal_all(&self, signal: Signal) {
+        self.was_signalled.store(true, Relaxed);
         descendants(self.pid())
             .iter()
             .for_each(|pid| _ = kill(*pid, signal));
@@ -318,10 +325,21 @@ impl LocalServer {
         })
     }
 
-    /// Polls `condition` until it returns a value. A timeout reports this server's name.
+    /// Polls `condition` until it returns a value. Panics immediately if this server's process
+    /// exits on its own first. Dropping the server then prints its output.
     #[track_caller]
-    pub fn until<T>(&self, what: &str, condition: impl FnMut() -> Option<T>) -> T {
-        until(&format!("{}: {what}", self.name), condition)
+    pub fn until<T>(&self, what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
+        let what = format!("{}: {what}", self.name);
+        until(&what, || {
+            // Check this first, because the process may meet the condition just before it exits.
+            let has_exited = self.process.is_some() && has_exited(self.pid());
+            let value = condition();
+            assert!(
+                value.is_some() || !has_exited || self.was_signalled.load(Relaxed),
+                "the process exited while the test was waiting for {what}"
+            );
+            value
+        })
     }
 
     /// Reads a JSON file in the data directory. Returns null if it is missing or invalid.
