@@ -5,9 +5,10 @@ use clap::error::ErrorKind;
 use convene::cli::{self, Audience, Command, UsageError};
 use convene::commands;
 use convene_report::log::{self, LogFormat};
+use convene_report::terminal::fitted;
 use convene_report::{Code, Failure, Reason};
 use std::ffi::OsString;
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 use std::mem::ManuallyDrop;
 use std::process::ExitCode;
 use tracing::{error, warn};
@@ -114,7 +115,12 @@ fn handle_parse_error(error: clap::Error, arguments: &[OsString], audience: Audi
 }
 
 fn print_error(failure: &Failure) {
-    let _ = writeln!(anstream::stderr(), "{RED}error:{RED:#} {failure}");
+    let mut text = format!("error: {failure}");
+    if std::io::stderr().is_terminal() {
+        text = fitted(&text);
+    }
+    let text = text.replacen("error:", &format!("{RED}error:{RED:#}"), 1);
+    let _ = writeln!(anstream::stderr(), "{text}");
 }
 
 /// Returns the failure's exit code. A container command also writes the failure to the termination

@@ -6,7 +6,7 @@ use crate::cli::tools::{ClusterArgs, DoctorArgs};
 use convene_doctor::checks::examine;
 use convene_doctor::collect::{Collector, Target};
 use convene_doctor::show;
-use convene_report::Failure;
+use convene_report::{Failure, terminal};
 use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -17,6 +17,7 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 const CLEAR_SCREEN: &str = "\x1b[2J\x1b[H";
 
 pub(super) async fn doctor(args: &DoctorArgs) -> Result<ExitCode, Failure> {
+    terminal::wrap_for(std::io::stdout());
     let mut collector = collector(&args.cluster).await?;
     if args.watch {
         return watch(collector, args.output).await;

@@ -4,12 +4,14 @@
 
 use crate::cli::tools::InjectArgs;
 use convene_inject::{Options, inject_with_options};
+use convene_report::terminal::{self, fitted};
 use convene_report::{Failure, Reason};
-use std::io::{Error, ErrorKind, IsTerminal, Read, Write, stdin, stdout};
+use std::io::{Error, ErrorKind, IsTerminal, Read, Write, stderr, stdin, stdout};
 use std::path::Path;
 use std::process::ExitCode;
 
 pub(super) fn inject(args: &InjectArgs) -> Result<ExitCode, Failure> {
+    terminal::wrap_for(stderr());
     let file = args.filename.as_ref().unwrap_or(&args.file);
     let with_path = |reason, message: &dyn std::fmt::Display| {
         Failure::new(reason, format!("{}: {message}", file.display()))
@@ -31,7 +33,7 @@ pub(super) fn inject(args: &InjectArgs) -> Result<ExitCode, Failure> {
         _ => {}
     }
     for line in &injected.report {
-        eprintln!("{line}");
+        eprintln!("{}", fitted(line));
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -5,11 +5,13 @@
 use super::doctor::collector;
 use crate::cli::tools::RescueArgs;
 use convene_consul::env_var;
+use convene_report::terminal::{self, fitted};
 use convene_report::{Failure, Reason};
 use convene_rescue::{Consent, RescueRequest, rescue as rescue_cluster};
 use std::process::ExitCode;
 
 pub(super) async fn rescue(args: &RescueArgs) -> Result<ExitCode, Failure> {
+    terminal::wrap_for(std::io::stdout());
     if let Some(file) = &args.restore
         && let Err(error) = std::fs::File::open(file)
     {
@@ -33,7 +35,8 @@ pub(super) async fn rescue(args: &RescueArgs) -> Result<ExitCode, Failure> {
             flag.replace("--", "-").replace('-', "_").to_uppercase()
         );
         if let Some(value) = env_var(&variable) {
-            print_line!("{variable}={value} is set, which is equivalent to {flag}.");
+            let notice = format!("{variable}={value} is set, which is equivalent to {flag}.");
+            print_line!("{}", fitted(&notice));
         }
     }
     let collector = collector(&args.cluster).await?;

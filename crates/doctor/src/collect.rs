@@ -17,6 +17,7 @@ use convene_consul::{AgentClient, env_var};
 use convene_kubernetes::Kube;
 use convene_kubernetes::stateful_set::Ordinal;
 use convene_pod::{CommandLine, Role, runs_consul};
+use convene_report::terminal::StatusLine;
 use convene_report::{Failure, Reason};
 use files::Shell;
 use futures_util::future::join_all;
@@ -70,6 +71,7 @@ impl Collector {
     /// Finds the StatefulSet, and reads the user's ACL token from the same environment variables as
     /// the Consul CLI.
     pub async fn new(target: Target<'_>) -> Result<Self, Failure> {
+        let _status = waiting_for_kubernetes();
         let (kube, has_interactive_flag) = tokio::join!(
             connect(target.kubeconfig, target.context),
             supports_interactive()
@@ -108,7 +110,7 @@ impl Collector {
     /// Collects what is needed to determine whether Consul is available, and if not, why. Fails if
     /// the StatefulSet or its Pods cannot be read.
     pub async fn collect(&mut self) -> Result<View, Failure> {
-        let kube = &self.inspector.kube;
+        let (kube, _status) = (&self.inspector.kube, waiting_for_kubernetes());
         let Some(view) = fetch_view(kube, &self.name).await? else {
             return Err(not_found(kube, &self.name).await);
         };
@@ -135,6 +137,7 @@ impl Collector {
             .filter(|server| server.disk.get().is_some() && server.settings.data_dir.is_some())
             .min_by_key(|server| server.agent.get().is_none())
             .and_then(|server| server.settings.data_dir.clone());
+        let _status = waiting_for_kubernetes();
         kubernetes::read_storage(&self.inspector.kube, &mut view).await;
         view.now = Timestamp::now();
         Ok(view)
@@ -144,8 +147,8 @@ impl Collector {
     /// in a large Kubernetes cluster.
     pub async fn collect_all(&mut self) -> Result<View, Failure> {
         let (kube, name) = (self.inspector.kube.clone(), self.name.clone());
-        let (view, doctor_objects) = tokio::join!(
-            self.collect(),
+        let ((view, _status), doctor_objects) = tokio::join!(
+            async { (self.collect().await, waiting_for_kubernetes()) },
             kubernetes::read_doctor_objects(&kube, &name)
         );
         let mut view = view?;
@@ -183,12 +186,14 @@ impl Collector {
             && let Known::Is(agent) = &mut server.agent
             && agent.write_error.is_some()
         {
+            let _status = StatusLine::show("Waiting for the leader to commit a test write");
             agent.repeat_test_write(&api).await;
         }
     }
 
     /// Collects convene's own diagnosis from each Pod with a running agent.
     async fn read_diagnoses(&self, view: &mut View) {
+        let _status = StatusLine::show("Waiting for convene's diagnosis in each Pod");
         let objects = &view.objects;
         join_all(view.servers.iter_mut().map(async |server| {
             let convene = objects.pod_or_template_agent(server.pod.as_ref()).convene();
@@ -229,6 +234,7 @@ impl Collector {
             if lagging_servers.is_empty() {
                 return;
             }
+            let _status = StatusLine::show("Waiting for lagging servers to catch up");
             sleep(delay).await;
             self.query(&mut later_view, |server| {
                 lagging_servers.contains_key(&server.name)
@@ -246,6 +252,7 @@ impl Collector {
 
     /// Updates the selected servers in `view` from their Pods, concurrently.
     async fn query(&mut self, view: &mut View, should_query: impl Fn(&Server) -> bool) {
+        let _status = StatusLine::show("Waiting for the servers to respond");
         let (inspector, objects) = (&self.inspector, &view.objects);
         let servers = view
             .servers
@@ -267,6 +274,7 @@ impl Collector {
     /// Counts user data on leaders only, because other servers may not have applied their whole
     /// log.
     async fn count_user_data(&self, view: &mut View) {
+        let _status = StatusLine::show("Waiting for the leaders to count their data");
         let leaders: Vec<_> = view
             .all_servers()
             .filter(|server| view.role(server) == RaftRole::Leader)
@@ -299,6 +307,10 @@ impl Collector {
     pub fn set_token(&mut self, token: Secret) {
         self.inspector.token = Some(token);
     }
+}
+
+fn waiting_for_kubernetes() -> StatusLine {
+    StatusLine::show("Waiting for the Kubernetes API")
 }
 
 /// Finds the only StatefulSet in the namespace that runs Consul's servers.

@@ -5,11 +5,10 @@ use crate::checks::{Check, DoctorReport, Finding, Problem, Severity};
 use crate::cluster::{Server, View, WriteAvailability};
 use clap::builder::styling::{AnsiColor, Style};
 use convene_pod::Image;
+use convene_report::terminal::{fitted, wrapped};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// The width at which text is wrapped.
-pub const COLUMNS: usize = 100;
 /// The replication lag, in log entries, that is normal under write load.
 const NORMAL_LAG: u64 = 1;
 /// The checks whose findings appear under `warnings` in the status JSON.
@@ -28,17 +27,15 @@ pub fn status_with_header(view: &View) -> String {
     let context = view.kubectl.context.iter();
     let context: String = context.map(|name| format!("context {name}   ")).collect();
     let (namespace, name) = (&view.kubectl.namespace, &view.name);
-    format!(
-        "{context}namespace {namespace}   statefulset {name}\n{}",
-        status(view)
-    )
+    let header = format!("{context}namespace {namespace}   statefulset {name}");
+    format!("{}\n{}", fitted(&header), status(view))
 }
 
 /// Returns the status summary: whether Consul accepts writes, and one line per server.
 pub fn status(view: &View) -> String {
     let (color, headline) = headline(view);
     let rows: Vec<_> = view.all_servers().map(|server| row(view, server)).collect();
-    let mut text = format!("{color}● {headline}{color:#}");
+    let mut text = format!("{color}{}{color:#}", fitted(&format!("● {headline}")));
     for cells in &rows {
         let mut line = "  ".to_owned();
         for (column, cell) in cells.iter().enumerate() {
@@ -184,19 +181,19 @@ fn lag(view: &View, server: &Server) -> Option<u64> {
 }
 
 /// Formats a finding as a block of lines, because the commands in its fix are too long for a table.
-/// The fix is not wrapped, so that those commands can be copied.
 pub fn finding((check, finding): &(&Check, Finding)) -> String {
     let (severity, color) = match check.severity {
         Severity::Error => ("ERROR", RED),
         Severity::Warning => ("WARNING", YELLOW),
     };
     let message = finding.message.replace('\n', "\n    ");
+    let title = fitted(&format!("{severity} {} {}", check.reason, finding.object));
+    let fix = fitted(&format!("\n{}", finding.fix).replace('\n', "\n         "));
     format!(
-        "{color}{severity}{color:#} {} {}\n{}\n    fix: {}\n",
-        check.reason,
-        finding.object,
+        "{}\n{}\n    fix: {}\n",
+        title.replacen(severity, &format!("{color}{severity}{color:#}"), 1),
         wrapped(&format!("    {message}"), "    "),
-        finding.fix.replace('\n', "\n         "),
+        fix.trim_start(),
     )
 }
 
@@ -265,21 +262,4 @@ pub fn status_json(view: &View, report: &DoctorReport) -> Value {
         "servers": servers.collect::<Vec<_>>(),
         "warnings": warnings.collect::<Vec<_>>(),
     })
-}
-
-/// Wraps lines at word boundaries to [`COLUMNS`], prefixing continuation lines with `indent`.
-pub fn wrapped(text: &str, indent: &str) -> String {
-    let mut lines = Vec::new();
-    for input_line in text.split('\n') {
-        let mut line = String::new();
-        for word in input_line.split_inclusive(' ') {
-            if line.len() + word.trim_end().len() > COLUMNS && !line.trim().is_empty() {
-                lines.push(line.trim_end().to_owned());
-                indent.clone_into(&mut line);
-            }
-            line += word;
-        }
-        lines.push(line);
-    }
-    lines.join("\n")
 }

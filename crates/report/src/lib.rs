@@ -1,10 +1,11 @@
-//! convene's diagnostics: reasons, exit codes, failures, logging and metrics.
+//! convene's diagnostics: reasons, exit codes, failures, logging, metrics and terminal output.
 
 mod failure;
 pub mod log;
 pub mod metrics;
 mod reason;
 mod shell;
+pub mod terminal;
 
 pub use failure::{Failure, error_chain};
 pub use reason::{Code, Reason};

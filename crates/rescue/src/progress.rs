@@ -2,7 +2,8 @@
 //! otherwise as periodic lines.
 
 use super::commands::Archive;
-use std::io::{self, IsTerminal, Write};
+use convene_report::terminal::StatusLine;
+use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
 /// How often to redraw the bar.
@@ -12,13 +13,11 @@ const LINE_INTERVAL: Duration = Duration::from_secs(5);
 /// The width of the bar, in characters.
 const BAR_WIDTH: u64 = 30;
 const MEGABYTE: u64 = 1_000_000;
-/// Moves the cursor to the start of the line and clears it.
-const CLEAR_LINE: &str = "\r\x1b[K";
 
 pub struct SaveProgress<'a> {
     archives: &'a [Archive],
     last_line_at: Instant,
-    has_drawn_bar: bool,
+    bar: Option<StatusLine>,
 }
 
 impl<'a> SaveProgress<'a> {
@@ -26,7 +25,7 @@ impl<'a> SaveProgress<'a> {
         Self {
             archives,
             last_line_at: Instant::now(),
-            has_drawn_bar: false,
+            bar: None,
         }
     }
 
@@ -38,19 +37,12 @@ impl<'a> SaveProgress<'a> {
         let total = self.archives.iter().map(|archive| archive.size).sum();
         let line = line(saved, total);
         if io::stderr().is_terminal() {
-            let _ = write!(io::stderr(), "{CLEAR_LINE}{line}");
-            self.has_drawn_bar = true;
+            // Dropping the old bar clears the line, so do that first.
+            self.bar = None;
+            self.bar = Some(StatusLine::show(&line));
         } else if self.last_line_at.elapsed() >= LINE_INTERVAL {
             print(&line);
             self.last_line_at = Instant::now();
-        }
-    }
-}
-
-impl Drop for SaveProgress<'_> {
-    fn drop(&mut self) {
-        if self.has_drawn_bar {
-            let _ = write!(io::stderr(), "{CLEAR_LINE}");
         }
     }
 }

@@ -13,7 +13,8 @@ use super::signals::InterruptSignals;
 use super::{annotation, text};
 use convene_doctor::cluster::{Server, View};
 use convene_doctor::collect::Collector;
-use convene_doctor::show::{self, wrapped};
+use convene_doctor::show;
+use convene_report::terminal::{fitted, wrapped};
 use convene_report::{Code, Failure, Reason};
 use k8s_openapi::jiff::Timestamp;
 use std::collections::BTreeSet;
@@ -81,9 +82,9 @@ pub async fn rescue(
     if is_healthy && !(request.is_confirmed && rescue.view.rescue_record.is_some()) {
         print("Consul works: there is nothing to rescue.");
         if let Some(servers) = text::unscheduled_servers(&rescue.view) {
-            print(&format!(
+            print(&fitted(&format!(
                 "However, these servers still need a node: {servers}."
-            ));
+            )));
         }
         return Ok(Code::Success);
     }
@@ -99,15 +100,15 @@ pub async fn rescue(
         && let Err(error) =
             annotation::restore(rescue.collector.kube(), &rescue.view.name, earlier_record).await
     {
-        print(&format!(
+        print(&fitted(&format!(
             "Could not remove this rescue's annotation: {error}"
-        ));
+        )));
     }
     for line in text::left_behind(&rescue.command_builder()) {
         print(&line);
     }
     if rescue.history.has_restored() && !matches!(result, Ok(Code::Success)) {
-        print(text::RESTORED);
+        print(&fitted(text::RESTORED));
     }
     result
 }

@@ -280,7 +280,8 @@ fn the_plan_in_the_runbook_is_up_to_date() {
     for (number, step) in (1..).zip(TestRescue::of(&view).plan().unwrap()) {
         let text = text::step(number, &step, &commands(&view, &step.action));
         assert!(
-            text.lines().all(|line| line.len() <= show::COLUMNS),
+            text.lines()
+                .all(|line| line.len() <= convene_report::terminal::MAX_COLUMNS),
             "{text}"
         );
         lines.push(text::step(number, &step, &[]));

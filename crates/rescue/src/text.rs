@@ -8,7 +8,8 @@ use super::history::{RescueHistory, RescueRequest};
 use convene_doctor::checks::{Check, Finding, Problem, causes};
 use convene_doctor::cluster::{PodState, View, names};
 use convene_doctor::kubectl::quoted;
-use convene_doctor::show::{self, COLUMNS, wrapped};
+use convene_doctor::show;
+use convene_report::terminal::{columns, fitted, wrapped};
 use std::path::Path;
 
 /// Points to the instructions for restoring from saved data.
@@ -64,10 +65,10 @@ pub fn about_earlier_run(
 }
 
 pub fn other_rescue(OtherRescue { operator, expiry }: &OtherRescue) -> String {
-    format!(
+    fitted(&format!(
         "\n{operator} is already rescuing this cluster. Wait, or contact them.\nTheir lock expires \
          at {expiry:.0}, unless their rescue takes another step."
-    )
+    ))
 }
 
 /// Returns the overview of a rescue that cannot continue.
@@ -114,7 +115,7 @@ pub fn confirmation(steps: &[RescueStep], history: &RescueHistory) -> String {
                  persisted.\nIf another disk turns out to be lost, the rescue stops for \
                  confirmation.";
     }
-    text
+    fitted(&text)
 }
 
 /// Lists the remaining steps, followed by their commands as one block to paste into a shell.
@@ -126,7 +127,9 @@ pub fn manual_steps(steps: &[RescueStep], commands: &CommandBuilder) -> String {
         .map_while(|step| commands.of(&step.action))
         .flatten()
         .collect();
-    lines.push("\nThis block stops at the first failure. To run the steps by hand:".to_owned());
+    lines.push(fitted(
+        "\nThis block stops at the first failure. To run the steps by hand:",
+    ));
     lines.push(shell_block(&all_commands));
     lines.join("\n")
 }
@@ -243,7 +246,7 @@ fn kubectl(arguments: &[String], unquoted: impl IntoIterator<Item = String>) -> 
     for word in arguments.iter().map(|word| quoted(word)).chain(unquoted) {
         let [line_length, word_length] =
             [text.lines().last(), word.lines().next()].map(|line| line.map_or(0, str::len));
-        text += if line_length + word_length + " \\ ".len() > COLUMNS {
+        text += if line_length + word_length + " \\ ".len() > columns() {
             " \\\n     "
         } else {
             " "
@@ -371,10 +374,11 @@ pub fn left_behind(commands: &CommandBuilder) -> Vec<String> {
     }
     if let Some(strategy) = view.paused_strategy() {
         let resume = command(&commands.set_update_strategy(strategy));
-        lines.push(format!(
+        let advice = fitted(
             "Rollouts are paused. The next rescue resumes them, or run this once all servers are \
-             voters:\n{resume}"
-        ));
+             voters:",
+        );
+        lines.push(format!("{advice}\n{resume}"));
     }
     let has_changed_manifest = [
         Milestone::Start,
