@@ -170,3 +170,30 @@ fn recommended_post_start_hook_exits_before_consul_is_up_and_runs_its_command_la
     fs::write(pod.file("up"), "").unwrap();
     pod.until("the command", || pod.file("done").exists().then_some(()));
 }
+
+#[test]
+#[ignore = "needs script"]
+fn report_fits_a_terminal_and_is_not_wrapped_for_a_pipe() {
+    let directory = tempfile::tempdir().unwrap();
+    let set = stateful_set(&json!({"args": ["agent", "-server"]}));
+    fs::write(directory.path().join("in.json"), set.to_string()).unwrap();
+    let widest = |columns: usize, pipe: &str| {
+        let inject = format!("\"$BINARY\" inject in.json --image={IMAGE} 2>&1 >out.json");
+        let screen = run(Command::new("script")
+            .args([
+                "-qec",
+                &format!("stty cols {columns} rows 24; {inject} {pipe}"),
+            ])
+            .arg("/dev/null")
+            .env_clear()
+            .env("PATH", std::env::var_os("PATH").unwrap())
+            .env("NO_COLOR", "1")
+            .env("BINARY", support::command::convene())
+            .current_dir(directory.path()))
+        .unwrap();
+        screen.lines().map(str::len).max().unwrap()
+    };
+    assert!(widest(60, "") <= 60);
+    assert!((61..=100).contains(&widest(160, "")));
+    assert!(widest(60, "| cat") > 100);
+}

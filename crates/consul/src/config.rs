@@ -77,6 +77,7 @@ const USED_SETTINGS: &[&str] = &[
     "log_json",
     "node_id",
     "node_name",
+    "performance",
     "ports",
     "raft_logstore",
     "retry_interval",

@@ -20,6 +20,7 @@ mod plan;
 mod ports;
 mod read;
 mod rollouts;
+mod steps;
 mod summary;
 mod template;
 mod typed;
@@ -28,6 +29,7 @@ mod version;
 mod yaml;
 
 pub use options::{Options, SecretKey};
+pub use steps::STEPS_HEADING;
 
 use convene_report::Failure;
 use documents::Manifest;
@@ -43,7 +45,7 @@ use values::name;
 pub struct Injected {
     pub manifest: String,
     /// General remarks, such as dropped comments. Then, for each StatefulSet of servers, a summary
-    /// of the changes, the warnings and the next steps.
+    /// of the changes and the warnings. Last, the steps for applying the manifest.
     pub report: Vec<String>,
 }
 
@@ -76,6 +78,7 @@ fn transform(text: &str, image: &str, options: &Options) -> Result<Injected, Fai
     let input: Vec<Value> = manifest.objects().cloned().collect();
     let config_maps = ConfigMaps::of(&input);
     let (mut report, mut summaries, mut rollouts) = (Vec::new(), Vec::new(), Vec::new());
+    let mut steps_by_set = Vec::new();
     // Iterate in reverse, because inserting objects before a StatefulSet shifts later positions.
     for (position, set) in manifest.positions().into_iter().zip(&input).rev() {
         if set["kind"] != "StatefulSet" {
@@ -105,13 +108,13 @@ fn transform(text: &str, image: &str, options: &Options) -> Result<Injected, Fai
             ("-", summary::summarize(set, &plan, &applied)),
             ("changed:", Vec::from_iter(fields.changed.line())),
             ("removed:", Vec::from_iter(fields.removed.line())),
-            ("note:", checked.notes),
+            ("note:", [plan.notes, checked.notes].concat()),
             ("warning:", [plan.warnings, checked.warnings].concat()),
-            ("next:", plan.next_steps),
         ] {
             lines.extend(texts.iter().map(|text| format!("{label} {text}")));
         }
         summaries.push(lines.join("\n  "));
+        steps_by_set.push((title, plan.steps));
     }
     report.reverse();
     report.extend(
@@ -140,9 +143,19 @@ fn transform(text: &str, image: &str, options: &Options) -> Result<Injected, Fai
             lines.join(", ")
         ));
     }
-    // The warnings and next steps come last, where they are seen.
+    // The warnings and steps come last, where they are seen.
     report.extend(summaries.into_iter().rev());
-    report.extend(rollouts::next_step(&rollouts));
+    let (mut steps, has_several_sets) = (Vec::new(), steps_by_set.len() > 1);
+    for (title, own_steps) in steps_by_set.into_iter().rev() {
+        steps.extend(own_steps.into_iter().map(|mut step| {
+            if has_several_sets {
+                step.text = format!("{title}: {}", step.text);
+            }
+            step
+        }));
+    }
+    steps.extend(rollouts::steps(&rollouts));
+    report.extend(steps::list(steps));
     Ok(Injected { manifest, report })
 }
 

@@ -15,6 +15,7 @@ use crate::read::address::{advertised_service, fixed_address};
 use crate::read::config::{WanJoin, probe_port, wan_join};
 use crate::read::placement::{PROBE_PORT_VAR, Placement};
 use crate::read::rbac::custom_account;
+use crate::steps::Step;
 use crate::values::name;
 use crate::version;
 use binary::Binary;
@@ -69,7 +70,8 @@ pub struct Plan {
     /// The warnings about what the changes take away.
     pub warnings: Vec<String>,
     /// What the user must do to apply the output.
-    pub next_steps: Vec<String>,
+    pub notes: Vec<String>,
+    pub steps: Vec<Step>,
 }
 
 impl Plan {
@@ -103,8 +105,8 @@ impl Plan {
         let failover = FastFailover::new(servers, options, form);
         let mut warnings = remarks::warnings(servers, &placement, &account, has_services);
         warnings.extend(failover.warning());
-        let mut next_steps = remarks::next_steps(servers, has_services);
-        next_steps.extend(failover.next_step(servers));
+        let mut steps = remarks::steps(servers, has_services);
+        steps.extend(failover.step(servers));
         Ok(Self {
             container_index: servers.container_index,
             form,
@@ -127,7 +129,8 @@ impl Plan {
                 _ => Vec::new(),
             },
             warnings,
-            next_steps,
+            notes: Vec::from_iter(failover.note(servers)),
+            steps,
             placement,
             account,
         })

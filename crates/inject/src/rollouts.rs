@@ -1,7 +1,7 @@
-//! Warns if applying the output would restart several StatefulSets of one cluster concurrently.
-//! Each has its own rollout and its own restart lock, so nothing makes one wait for another.
+//! The steps that the restart of the servers calls for.
 
 use crate::read::Servers;
+use crate::steps::{Step, StepOrder};
 use crate::values::name;
 use serde_json::Value;
 
@@ -31,7 +31,24 @@ impl Rollout {
     }
 }
 
-pub fn next_step(rollouts: &[Rollout]) -> Option<String> {
+pub fn steps(rollouts: &[Rollout]) -> Vec<Step> {
+    if rollouts.is_empty() {
+        return Vec::new();
+    }
+    let backup = Step::new(
+        StepOrder::Preparation,
+        "If the servers are running, they will restart, so check them with `convene doctor` and \
+         save a snapshot: docs/statefulset.md#3-take-a-snapshot",
+    );
+    [backup]
+        .into_iter()
+        .chain(sequence_step(rollouts))
+        .collect()
+}
+
+/// Warns if applying the output would restart several StatefulSets of one cluster concurrently.
+/// Each has its own rollout and its own restart lock, so nothing makes one wait for another.
+fn sequence_step(rollouts: &[Rollout]) -> Option<Step> {
     let mut names: Vec<&str> = rollouts
         .iter()
         .filter(|one| {
@@ -45,11 +62,12 @@ pub fn next_step(rollouts: &[Rollout]) -> Option<String> {
         .collect();
     names.sort_unstable();
     (!names.is_empty()).then(|| {
-        format!(
-            "next: the StatefulSets {} may be one cluster, and one apply would restart them \
-             together. Apply the other objects first, and then the StatefulSets one at a time, \
-             each once the previous rollout is complete",
+        let text = format!(
+            "The StatefulSets {} may be one cluster, and one apply would restart them together. \
+             Apply the other objects first, and then the StatefulSets one at a time, each once \
+             the previous rollout is complete: docs/statefulset.md#4-apply",
             names.join(", ")
-        )
+        );
+        Step::new(StepOrder::Apply, text)
     })
 }

@@ -17,7 +17,7 @@ pub fn summarize(before: &Value, plan: &Plan, applied: &Applied) -> Vec<String> 
         lines.push("added the labels, annotations and settings that convene relies on".to_owned());
     }
     let by_kind = applied.created.chunk_by(|a, b| a["kind"] == b["kind"]);
-    lines.extend(by_kind.map(|objects| created(objects, name(before), plan)));
+    lines.extend(by_kind.map(|objects| added(objects, name(before), plan)));
     for update in &applied.updated {
         lines.push(format!("updated {} {}", title(&update.after), update.why));
     }
@@ -115,7 +115,7 @@ fn stateful_set_changes(before: &Value, after: &Value, plan: &Plan) -> Vec<Strin
 }
 
 /// Describes new objects of one kind.
-fn created(objects: &[Value], stateful_set: &str, plan: &Plan) -> String {
+fn added(objects: &[Value], stateful_set: &str, plan: &Plan) -> String {
     let what = match objects[0]["kind"].as_str().unwrap_or_default() {
         "Service" if plan.has_fixed_address => &format!(
             "{} Services, which stay unused while the agent's config sets its address",
@@ -139,5 +139,5 @@ fn created(objects: &[Value], stateful_set: &str, plan: &Plan) -> String {
         }
         kind => kind,
     };
-    format!("created {what}")
+    format!("added {what}")
 }

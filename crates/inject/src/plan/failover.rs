@@ -4,6 +4,7 @@ use super::remarks::namespace_flag;
 use crate::objects::failover_name;
 use crate::options::Options;
 use crate::read::Servers;
+use crate::steps::{Step, StepOrder};
 use crate::values::name;
 use convene_pod::Form;
 use convene_report::quoted;
@@ -42,14 +43,26 @@ impl FastFailover {
 
     /// `kubectl apply` does not delete the objects, and no tool prunes those of an earlier version.
     /// They may exist even if the input lacks them, as it does for a post-renderer.
-    pub(super) fn next_step(self, servers: &Servers) -> Option<String> {
+    pub(super) fn step(self, servers: &Servers) -> Option<Step> {
         (self == Self::Revoked).then(|| {
-            format!(
-                "if fast failover was on, revoke its permission after you apply: kubectl delete \
-                 role,rolebinding {} --ignore-not-found{}",
+            let text = "If fast failover was on, revoke its permission after you apply";
+            Step::new(StepOrder::AfterApply, text).with_command(format!(
+                "kubectl delete role,rolebinding {} --ignore-not-found{}",
                 quoted(&failover_name(name(servers.set))),
                 namespace_flag(servers)
-            )
+            ))
+        })
+    }
+
+    /// Only a leader takes a server out of the Service, so the election limits the failover.
+    pub(super) fn note(self, servers: &Servers) -> Option<String> {
+        let agent = &servers.agent;
+        let has_default_timing =
+            agent.has_all_config && agent.config.get("performance.raft_multiplier").is_none();
+        (self == Self::On && has_default_timing && !servers.is_single_server()).then(|| {
+            "even with fast failover, a dead leader takes about 15 s to replace, unless Consul's \
+             config sets `performance { raft_multiplier = 1 }`"
+                .to_owned()
         })
     }
 }

@@ -9,6 +9,7 @@ use crate::read::config::{
 };
 use crate::read::placement::Placement;
 use crate::read::rbac::custom_account;
+use crate::steps::{Step, StepOrder};
 use crate::values::{is_superset, items, name, uses_entrypoint};
 use convene_consul::config::SERF_PORT;
 use convene_pod::Image;
@@ -144,51 +145,52 @@ fn external_agents_warning(servers: &Servers) -> Option<String> {
     ))
 }
 
-pub(super) fn next_steps(servers: &Servers, has_services: bool) -> Vec<String> {
+pub(super) fn steps(servers: &Servers, has_services: bool) -> Vec<Step> {
     let mut steps = Vec::from_iter(recreation_step(servers));
     // A client-side apply merges a Service's ports by number, regardless of their protocol.
     if has_services && has_new_udp_port(&port_settings(&servers.agent)) {
-        steps.push(
-            "if the per-Pod Services exist with other gossip ports, apply with --server-side \
-             --force-conflicts, or they get only the UDP half of the new port"
-                .to_owned(),
-        );
+        steps.push(Step::new(
+            StepOrder::Apply,
+            "If the per-Pod Services exist with other gossip ports, apply with `--server-side \
+             --force-conflicts`, or they get only the UDP half of the new port",
+        ));
     }
     if servers.set["spec"]["updateStrategy"]["type"] == "OnDelete" {
-        steps.push(
-            "the updateStrategy is OnDelete: after `kubectl apply`, delete the Pods yourself, \
-             one at a time"
-                .to_owned(),
-        );
+        steps.push(Step::new(
+            StepOrder::AfterApply,
+            "The updateStrategy is OnDelete: after `kubectl apply`, delete the Pods yourself, \
+             one at a time",
+        ));
     }
     let partition = &servers.set["spec"]["updateStrategy"]["rollingUpdate"]["partition"];
     if let Some(partition @ 1..) = partition.as_u64() {
-        steps.push(format!(
-            "the updateStrategy has the partition {partition}, so `kubectl apply` leaves the Pods \
+        let text = format!(
+            "The updateStrategy has the partition {partition}, so `kubectl apply` leaves the Pods \
              below it unchanged: afterwards, lower the partition to 0"
-        ));
+        );
+        steps.push(Step::new(StepOrder::AfterApply, text));
     }
     steps
 }
 
 /// Advises recreating the StatefulSet if the output cannot be applied in place.
-fn recreation_step(servers: &Servers) -> Option<String> {
+fn recreation_step(servers: &Servers) -> Option<Step> {
     let metadata = &servers.set["metadata"];
     let advice = if servers.set["spec"]["podManagementPolicy"] != "Parallel" {
-        "if the StatefulSet exists, first set podManagementPolicy: Parallel in a separate \
+        "If the StatefulSet exists, first set `podManagementPolicy: Parallel` in a separate \
          change that you never revert. That field is immutable, so before you apply that change"
     } else if !metadata["uid"].is_null() {
         // `kubectl apply` does not remove the fields that another tool has set.
-        "if another tool, such as Helm, created this exported StatefulSet"
+        "If another tool, such as Helm, created this exported StatefulSet"
     } else {
         return None;
     };
-    Some(format!(
-        "{advice}, delete the StatefulSet without its Pods: kubectl delete statefulset {} \
-         --cascade=orphan{}",
+    let text = format!("{advice}, delete the StatefulSet without its Pods");
+    Some(Step::new(StepOrder::Blocking, text).with_command(format!(
+        "kubectl delete statefulset {} --cascade=orphan{}",
         quoted(name(servers.set)),
         namespace_flag(servers)
-    ))
+    )))
 }
 
 /// Returns kubectl's `-n` flag with a leading space, if the manifest names a namespace.

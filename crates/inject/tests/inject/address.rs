@@ -75,7 +75,11 @@ fn names_the_stateful_sets_that_may_restart_as_one_cluster() {
     };
     let named_sets = |sets: &[String]| {
         let report = inject(&sets.join("\n---\n")).report;
-        let step = report.iter().find(|line| line.starts_with("next:"));
+        let step = report
+            .last()
+            .unwrap()
+            .lines()
+            .find(|line| line.contains("#4-apply"));
         let names = ["east", "north", "west"].into_iter();
         Vec::from_iter(names.filter(|name| step.is_some_and(|it| it.contains(name))))
     };

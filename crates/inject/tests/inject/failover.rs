@@ -152,3 +152,29 @@ fn forms_without_a_supervisor_get_a_warning_and_no_permission() {
         );
     }
 }
+
+#[test]
+fn slow_elections_are_noted_only_if_the_whole_config_lacks_raft_multiplier() {
+    let with_flag = |flag: &str| stateful_set(&json!({"args": ["agent", "-server", flag]}));
+    let unseen = with_config_map(plain(), "settings", "/consul/config");
+    for (set, fast_failover, notes) in [
+        (with_flag("-ui"), Some(true), 1),
+        (with_flag("-ui"), None, 0),
+        (
+            with_flag("-hcl=performance { leave_drain_time = \"1s\" }"),
+            Some(true),
+            1,
+        ),
+        (
+            with_flag("-hcl=performance { raft_multiplier = 5 }"),
+            Some(true),
+            0,
+        ),
+        (unseen, Some(true), 0),
+    ] {
+        let output = run(&set.to_string(), fast_failover);
+        assert_eq!(count_lines(&output, "raft_multiplier"), notes, "{set}");
+        let mentions = |text: &str| text.matches("raft_multiplier").count();
+        assert_eq!(mentions(&output.manifest), mentions(&set.to_string()));
+    }
+}

@@ -220,14 +220,24 @@ fn placeholder_does_not_hide_the_rest_of_the_stateful_set() {
 }
 
 #[test]
-fn next_steps_come_last() {
-    let last_line = |manifest: &str| {
-        let report = inject(manifest).report.join("\n");
-        report.lines().last().unwrap().to_owned()
-    };
-    assert!(last_line(MANIFEST).contains("--cascade=orphan"));
-    let moved = stateful_set(&json!({"args": ["agent", "-server", "-serf-lan-port=9301"]}));
-    assert!(last_line(&moved.to_string()).contains("--server-side"));
+fn steps_come_last_and_start_with_the_one_that_blocks_the_apply() {
+    let mut set = stateful_set(&json!({"args": ["agent", "-server", "-serf-lan-port=9301"]}));
+    set["spec"]["podManagementPolicy"] = json!("OrderedReady");
+    set["spec"]["updateStrategy"] = json!({"type": "OnDelete"});
+    let report = inject(&set.to_string()).report.join("\n");
+    let (_, steps) = report.split_once(convene_inject::STEPS_HEADING).unwrap();
+    let lines = Vec::from_iter(steps.trim().lines().map(str::trim));
+    let expected = [
+        ("1. ", "Parallel"),
+        ("kubectl delete statefulset ", "--cascade=orphan"),
+        ("2. ", "convene doctor"),
+        ("3. ", "--server-side"),
+        ("4. ", "OnDelete"),
+    ];
+    assert_eq!(lines.len(), expected.len(), "{steps}");
+    for (line, (start, word)) in lines.iter().zip(expected) {
+        assert!(line.starts_with(start) && line.contains(word), "{line}");
+    }
 }
 
 #[test]
