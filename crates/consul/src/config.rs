@@ -133,7 +133,6 @@ const PERSISTED_SETTINGS: &[&str] = &[
 ];
 
 /// The setting that selects how Consul stores its Raft log.
-/// The setting that selects the Raft log store.
 pub const LOG_STORE: &str = "raft_logstore.backend";
 
 impl From<Map<String, Value>> for AgentConfig {
