@@ -50,7 +50,7 @@ mod tests {
     fn only_a_single_server_with_an_unlisted_id_is_not_joined() {
         // The peer is server 9.
         #[rustfmt::skip]
-        let cases: [(_, &[u8], &[u8], _, _, _); 9] = [
+        let cases: [(_, &[u8], &[u8], _, _, _); 10] = [
             ("it has bootstrapped alone", &[0, 1, 2], &[9], true, Some(9), false),
             ("it is about to elect itself", &[0, 1, 2], &[9], false, None, false),
             ("it was recovered", &[0, 1, 9], &[9], true, Some(9), true),
@@ -58,6 +58,7 @@ mod tests {
             ("ACLs hide its node ID", &[0, 1, 2], &[9], false, Some(9), true),
             ("it has left, and lists the last voter", &[0, 1, 2], &[0], false, None, true),
             ("it has just restarted", &[0, 1, 9], &[0, 1, 9], false, None, true),
+            ("it lists no server yet", &[0, 1, 2], &[], false, None, true),
             ("this server is in no cluster", &[], &[9], true, Some(9), true),
             ("neither has a leader yet", &[], &[9], false, None, true),
         ];
