@@ -1,6 +1,7 @@
 //! Reads the inputs of the config that are not flags: environment variables, this host and its
 //! volume.
 
+use super::template::is_link_local;
 use crate::volume::{DataDir, RENDERED_CONFIG};
 use convene_consul::config::{AgentConfig, DEFAULT_DATA_DIR};
 use convene_consul::env_var;
@@ -149,9 +150,6 @@ fn outbound_ips() -> Vec<IpAddr> {
     [("0.0.0.0:0", "192.0.2.1:9"), ("[::]:0", "[2001:db8::1]:9")]
         .into_iter()
         .filter_map(source_ip_of_route)
-        .filter(|ip| match ip {
-            IpAddr::V4(ip) => !ip.is_link_local(),
-            IpAddr::V6(ip) => !ip.is_unicast_link_local(),
-        })
+        .filter(|ip| !is_link_local(*ip))
         .collect()
 }

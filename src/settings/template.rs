@@ -35,7 +35,7 @@ pub(super) fn evaluate(template: &str, interfaces: &[(String, IpAddr)]) -> Optio
     Some(only.into())
 }
 
-fn is_link_local(ip: IpAddr) -> bool {
+pub(super) fn is_link_local(ip: IpAddr) -> bool {
     match ip {
         IpAddr::V4(ip) => ip.is_link_local(),
         IpAddr::V6(ip) => ip.is_unicast_link_local(),
