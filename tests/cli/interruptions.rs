@@ -3,21 +3,19 @@
 //! are added.
 
 use super::recover::{
-    BOTH_PEERS_STOPPED, REAL_LOG, leaderless, recovered, serve_leader, three_stopped_servers,
-    write_snapshot, write_state,
+    BOTH_PEERS_STOPPED, REAL_LOG, leaderless, recovered, serve_leader, serve_with_two_voters,
+    three_stopped_servers, write_snapshot, write_state,
 };
 use convene_consul::raft_files::empty_log;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use support::deadline::BoundedOutput;
 use support::fake_agent::{agent, write_file};
 use support::files::{Tree, read_tree};
 use support::kubernetes::Kubernetes;
-use support::mock_agent::serve_agent;
 use support::server::LocalServer;
 use support::stateful_set::{MARKER, STATEFUL_SET};
 
@@ -349,11 +347,7 @@ fn backup_is_synced_before_peers_json_is_written() {
     write_file(&server, "raft/raft.db", empty_log(2));
     let mut responses = leaderless(&server, 9);
     responses["/v1/snapshot"] = json!("backup");
-    responses["/v1/agent/self"]["Stats"]["raft"]["latest_configuration"] = json!(format!(
-        "[{{Suffrage:Voter ID:0 Address:{}:8300}} {{Suffrage:Voter ID:1 Address:{}:8300}}]",
-        server.ip, second.ip
-    ));
-    serve_agent(SocketAddr::new(server.ip, 8500), responses);
+    serve_with_two_voters(&server, &second, responses);
     let operation = Operation::new(
         kubernetes,
         server,

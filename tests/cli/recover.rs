@@ -80,6 +80,15 @@ pub fn leaderless(server: &LocalServer, last_log_index: u32) -> Value {
     })
 }
 
+/// Serves `responses` as the agent of `server`, whose Raft configuration lists itself and `other`.
+pub fn serve_with_two_voters(server: &LocalServer, other: &LocalServer, mut responses: Value) {
+    responses["/v1/agent/self"]["Stats"]["raft"]["latest_configuration"] = json!(format!(
+        "[{{Suffrage:Voter ID:0 Address:{}:8300}} {{Suffrage:Voter ID:1 Address:{}:8300}}]",
+        server.ip, other.ip
+    ));
+    serve_agent(SocketAddr::new(server.ip, 8500), responses);
+}
+
 pub const BOTH_PEERS_STOPPED: &str = "--stopped=consul-server-1,consul-server-2";
 
 #[test]
@@ -114,11 +123,7 @@ fn damaged_log_causes_a_warning_and_prevents_only_the_backup() {
         write_file(&first, "raft/wal/1.wal", segment);
         let mut responses = leaderless(&first, 9);
         responses["/v1/snapshot"] = json!("backup");
-        responses["/v1/agent/self"]["Stats"]["raft"]["latest_configuration"] = json!(format!(
-            "[{{Suffrage:Voter ID:0 Address:{}:8300}} {{Suffrage:Voter ID:1 Address:{}:8300}}]",
-            first.ip, second.ip
-        ));
-        serve_agent(SocketAddr::new(first.ip, 8500), responses);
+        serve_with_two_voters(&first, &second, responses);
         let mut command = first.convene(["recover", "--yes", BOTH_PEERS_STOPPED]);
         let output = String::from_utf8(command.bounded_output().unwrap().stdout).unwrap();
         assert!(first.data.join("raft/peers.json").exists(), "{output}");
@@ -132,12 +137,7 @@ fn damaged_log_causes_a_warning_and_prevents_only_the_backup() {
 fn server_with_an_empty_log_may_have_newer_data() {
     for (other_index, expected) in [(8, (0, vec![])), (0, refused(&["LatestData"]))] {
         let (_kubernetes, [first, second, last]) = three_stopped_servers();
-        let mut responses = leaderless(&first, 9);
-        responses["/v1/agent/self"]["Stats"]["raft"]["latest_configuration"] = json!(format!(
-            "[{{Suffrage:Voter ID:0 Address:{}:8300}} {{Suffrage:Voter ID:1 Address:{}:8300}}]",
-            first.ip, second.ip
-        ));
-        serve_agent(SocketAddr::new(first.ip, 8500), responses);
+        serve_with_two_voters(&first, &second, leaderless(&first, 9));
         serve_peer(last.ip, leaderless(&last, other_index));
         assert_eq!(recover(&first, &["--stopped=consul-server-1"]), expected);
     }
@@ -206,11 +206,7 @@ fn agent_that_reports_a_leader_is_recovered_only_as_a_candidate() {
         let mut responses = leaderless(&first, 9);
         responses["/v1/status/leader"] = json!(format!("{}:8300", second.ip));
         responses["/v1/agent/self"]["Stats"]["raft"]["state"] = json!(state);
-        responses["/v1/agent/self"]["Stats"]["raft"]["latest_configuration"] = json!(format!(
-            "[{{Suffrage:Voter ID:0 Address:{}:8300}} {{Suffrage:Voter ID:1 Address:{}:8300}}]",
-            first.ip, second.ip
-        ));
-        serve_agent(SocketAddr::new(first.ip, 8500), responses);
+        serve_with_two_voters(&first, &second, responses);
         assert_eq!(
             recover(&first, &["--yes", BOTH_PEERS_STOPPED]),
             (0, vec![]),
