@@ -23,6 +23,7 @@ use crate::settings::Role;
 use crate::settings::args::ShutdownArgs;
 use convene_consul::AgentClient;
 use convene_consul::config::command::AgentCommand;
+use convene_consul::config::entrypoint::is_entrypoint;
 use convene_pod::values::ProbePort;
 use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason};
@@ -288,11 +289,19 @@ fn read_limit_facts(
         is_client: config.is_client(),
         has_other_leader: prepared.has_other_leader,
         has_probe_port: monitor.probe_port.is_some(),
-        has_wrapper: command.is_started_indirectly || is_script(&command.words),
+        has_wrapper: has_wrapper(command),
         runs_other_programs: command.runs_other_programs(),
         is_config_complete: !config.may_be_incomplete(),
-        has_request_limits: command.config.get("limits.request_limits").is_some(),
+        has_request_limits: command.config.limits_requests()
+            || command.flags.get("limits.request_limits").is_some(),
     }
+}
+
+/// Whether a program other than the entrypoint of Consul's image starts the agent. That includes a
+/// script that is named like Consul's binary.
+fn has_wrapper(command: &AgentCommand) -> bool {
+    let program = command.words.iter().find(|word| !is_entrypoint(word));
+    command.wrapper_word_count() > 0 || program.is_some_and(|it| it != "agent" && is_script(it))
 }
 
 /// Abandons the shutdown steps, which could block on the disk forever. A server with a hung disk

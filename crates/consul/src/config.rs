@@ -271,12 +271,26 @@ impl AgentConfig {
             "http_config.block_endpoints",
             "http_config.allow_write_http_from",
         ];
-        let rate_limit_mode = self.text("limits.request_limits.mode");
         self.acls_enabled() == Some(true)
             || restrictions.iter().any(|path| self.get(path).is_some())
-            || rate_limit_mode.is_some_and(|mode| mode != "disabled")
+            || self.limits_requests()
             || self.number("ports.http").is_some_and(|port| port <= 0)
             || self.port("ports.https").is_some()
+    }
+
+    /// Whether `limits.request_limits` is in effect. Its default mode is `disabled`.
+    pub fn limits_requests(&self) -> bool {
+        self.text("limits.request_limits.mode")
+            .is_some_and(|mode| mode != "disabled")
+    }
+
+    /// Whether the agent may run watch handlers, script checks or `consul exec` commands.
+    pub fn runs_other_programs(&self) -> bool {
+        let is_on = |key| self.boolean(key) == Some(true);
+        self.get("watches").is_some()
+            || is_on("enable_script_checks")
+            || is_on("enable_local_script_checks")
+            || self.boolean("disable_remote_exec") == Some(false)
     }
 
     /// The datacenter's name in lowercase, as Consul uses it.

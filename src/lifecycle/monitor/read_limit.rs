@@ -7,12 +7,13 @@ use super::Monitor;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::observe::port;
 use crate::volume::READ_LIMIT;
-use convene_consul::config::command::READ_LIMIT_DIR;
+use convene_consul::config::command::{READ_LIMIT_DIR, RunningAgent};
 use convene_report::{Reason, error_chain};
 use convene_rules::monitor::read_limit::{LiftTrigger, lift_trigger, must_reload_for_shutdown};
 use convene_rules::monitor::state::ReadLimit;
 use convene_rules::start::read_limit::{Obstacle, ReadLimitFacts, ReadLimitPlan, plan};
-use nix::sys::signal::{Signal, raise};
+use nix::sys::signal::{Signal, kill, raise};
+use nix::unistd::Pid;
 use std::ffi::OsString;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -75,8 +76,8 @@ fn write(context: &Context) -> Option<OsString> {
 /// Lifts the limit of a running server, or repeats the request.
 pub async fn lift(monitor: &Monitor) {
     let trigger = lift_trigger(&monitor.state());
-    delete(monitor).await;
-    request_reload(monitor, trigger);
+    let agent = prepare_reload(monitor).await;
+    request_reload(monitor, agent, trigger);
 }
 
 /// Lifts the limit at the start of a shutdown, which can take minutes and runs without the monitor.
@@ -84,21 +85,27 @@ pub async fn lift_for_shutdown(monitor: &Monitor) {
     if !monitor.state().read_limit.is_active() {
         return;
     }
-    let is_deleted = timeout(DELETE_TIMEOUT, delete(monitor)).await.is_ok();
-    if is_deleted && must_reload_for_shutdown(&monitor.state()) {
-        request_reload(monitor, Some(LiftTrigger::Shutdown));
+    if let Ok(agent) = timeout(DELETE_TIMEOUT, prepare_reload(monitor)).await
+        && must_reload_for_shutdown(&monitor.state())
+    {
+        request_reload(monitor, agent, Some(LiftTrigger::Shutdown));
     }
 }
 
-async fn delete(monitor: &Monitor) {
+/// Deletes the limit's file, and returns the agent's own process. That may not be convene's child,
+/// which is then an entrypoint without `exec`, and would die of a SIGHUP.
+async fn prepare_reload(monitor: &Monitor) -> Option<Pid> {
     let worker = monitor.worker.concurrent();
-    let deletion = worker.run(async |context| context.data.delete_file(READ_LIMIT));
-    if let Err(error) = deletion.await {
-        warn!(reason = %Reason::VolumeNotWritable, "{}", error_chain(&error));
-    }
+    let job = worker.run(async |context| {
+        if let Err(error) = context.data.delete_file(READ_LIMIT) {
+            warn!(reason = %Reason::VolumeNotWritable, "{}", error_chain(&error));
+        }
+        RunningAgent::find_descendant(&context.data.path).map(|agent| agent.pid)
+    });
+    job.await
 }
 
-fn request_reload(monitor: &Monitor, trigger: Option<LiftTrigger>) {
+fn request_reload(monitor: &Monitor, agent: Option<Pid>, trigger: Option<LiftTrigger>) {
     let mut state = monitor.state();
     if let Some(trigger) = trigger
         && !state.read_limit.is_lifting()
@@ -110,8 +117,10 @@ fn request_reload(monitor: &Monitor, trigger: Option<LiftTrigger>) {
         );
     }
     state.read_limit.record_reload_request();
-    // The supervisor forwards the signal, since only it knows whether the agent is still running.
-    let _ = raise(Signal::SIGHUP);
+    if agent.is_none_or(|pid| kill(pid, Signal::SIGHUP).is_err()) {
+        // The supervisor forwards the signal to its child, if that is still running.
+        let _ = raise(Signal::SIGHUP);
+    }
 }
 
 /// Sends a read to this server's own port, and records the response if there is one.

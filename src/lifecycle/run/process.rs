@@ -285,20 +285,20 @@ pub fn become_agent(argv: &[OsString]) -> Failure {
 /// Fails if the command cannot be executed. Called before convene writes any files, so that a
 /// mistyped command leaves no files behind.
 pub fn check_executable(argv: &[OsString]) -> Result<(), Failure> {
-    find_executable(argv).map(drop)
+    let (program, _) = split_program(argv)?;
+    find_executable(program).map(drop)
 }
 
-/// Whether the command is a script, such as the entrypoint of Consul's image.
-pub fn is_script(argv: &[OsString]) -> bool {
+/// Whether the program is a script, as opposed to a binary.
+pub fn is_script(program: &OsStr) -> bool {
     let mut start = [0; 2];
-    find_executable(argv).is_ok_and(|path| {
+    find_executable(program).is_ok_and(|path| {
         let read = File::open(path).and_then(|mut file| file.read_exact(&mut start));
         read.is_ok() && start == *b"#!"
     })
 }
 
-fn find_executable(argv: &[OsString]) -> Result<PathBuf, Failure> {
-    let (program, _) = split_program(argv)?;
+fn find_executable(program: &OsStr) -> Result<PathBuf, Failure> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let candidates: Vec<PathBuf> = if program.as_encoded_bytes().contains(&b'/') {
         vec![program.into()]

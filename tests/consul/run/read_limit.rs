@@ -6,8 +6,7 @@ use nix::sys::signal::Signal;
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
-use support::command::consul_binary;
+use support::command::{consul_binary, write_script};
 use support::local_cluster::{
     NO_DEAD_SERVER_CLEANUP, SLOW_ELECTIONS, put_on_all, sort_leader_first, three_servers,
     until_all_ready,
@@ -24,12 +23,18 @@ const PROBE_PORT: &str = "CONVENE_PROBE_PORT";
 struct Cluster {
     servers: [LocalServer; 3],
     options: [String; 2],
+    /// The script through which later starts run the agent.
+    entrypoint: Option<String>,
 }
 
 impl Cluster {
     fn form() -> Self {
         let (servers, options) = three_servers();
-        let mut cluster = Self { servers, options };
+        let mut cluster = Self {
+            servers,
+            options,
+            entrypoint: None,
+        };
         for number in 0..3 {
             let server = &mut cluster.servers[number];
             server.set("CONVENE_REFUSE_READS_UNTIL_READY", "true");
@@ -51,7 +56,8 @@ impl Cluster {
         let server = &self.servers[number];
         let file = format!("-config-file={}", server.file("user.json").display());
         let flags = ["-server", NO_DEAD_SERVER_CLEANUP, SLOW_ELECTIONS, &file];
-        server.consul(&consul_binary(), &flags)
+        let command = server.consul(&consul_binary(), &flags);
+        self.entrypoint.iter().cloned().chain(command).collect()
     }
 
     fn start(&mut self, number: usize) {
@@ -153,6 +159,46 @@ fn restarted_server_never_denies_an_old_entry_and_accepts_reads_once_ready() {
     assert!(!server.data.join(LIMIT_FILE).exists());
 }
 
+/// The config is that of HashiCorp's chart. The entrypoint does not `exec`, so a SIGHUP would kill
+/// it, and convene would exit.
+#[test]
+#[ignore = "needs consul"]
+fn client_gets_no_wrong_answer_from_a_server_behind_the_entrypoint() {
+    let mut cluster = Cluster::form();
+    let mut client = LocalServer::new("client");
+    let join = format!("-retry-join={}", cluster.servers[0].ip);
+    client.run_plain(&consul_binary(), &[&join]);
+    client.until_key("old");
+
+    let entrypoint = cluster.servers[1].file("docker-entrypoint.sh");
+    write_script(&entrypoint, "#!/bin/sh\n\"$@\"\nexit $?\n");
+    cluster.entrypoint = Some(entrypoint.display().to_string());
+    let limits = json!({"mode": "disabled", "read_rate": -1, "write_rate": -1});
+    cluster.servers[1].stop();
+    // After these failures, the leader waits for seconds before it retries the server.
+    cluster.servers[0].until("a long backoff", || {
+        let failures = cluster.servers[0]
+            .output()
+            .matches("failed to appendEntries")
+            .count();
+        (failures >= 10).then_some(())
+    });
+    cluster.configure(1, &json!({"limits": {"request_limits": limits}}));
+    cluster.start_behind_leader(1);
+    let server = &cluster.servers[1];
+    server.until("readiness", || {
+        for _ in &cluster.servers {
+            // A failed request moves the client to its next server.
+            client.agent().status("/v1/catalog/nodes?dc=nowhere");
+            assert_ne!(client.agent().status("/v1/kv/old?stale"), Some(404));
+        }
+        probe(server, "/ready").filter(|(status, _)| *status == 200)
+    });
+    assert_eq!(triggers(server), ["Ready"]);
+    until_read_status(server, 200);
+    assert_eq!(server.count("AgentRestarted"), 0);
+}
+
 #[test]
 #[ignore = "needs consul"]
 fn elected_server_accepts_reads() {
@@ -244,17 +290,23 @@ fn limit_is_not_set_if_it_could_do_harm() {
     let mut cluster = Cluster::form();
     let consul = cluster.command(1);
     let script = cluster.servers[1].file("consul.sh");
-    fs::write(&script, format!("#!/bin/sh\nexec {} \"$@\"\n", consul[0])).unwrap();
-    fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
+    write_script(&script, &format!("#!/bin/sh\nexec {} \"$@\"\n", consul[0]));
+    let entrypoint = cluster.servers[1].file("docker-entrypoint.sh");
+    write_script(&entrypoint, "#!/bin/sh\nexec \"$@\"\n");
     let through_script = [&[script.display().to_string()], &consul[1..]].concat();
     let through_env = [&["env".to_owned()], &consul[..]].concat();
+    let behind_entrypoint = [&[entrypoint.display().to_string()], &through_script[..]].concat();
+    let limits_flag = r#"-hcl=limits { request_limits { mode = "disabled" } }"#.to_owned();
+    let with_limits_flag = [&consul[..], &[limits_flag]].concat();
     let own_limits = json!({"limits": {"request_limits": {"mode": "permissive"}}});
     let script_checks = json!({"enable_local_script_checks": true});
     let cases = [
         ("RequestLimits", own_limits, &consul, None),
+        ("RequestLimits", json!({}), &with_limits_flag, None),
         ("OtherPrograms", script_checks, &consul, None),
         ("Wrapper", json!({}), &through_script, None),
         ("Wrapper", json!({}), &through_env, None),
+        ("Wrapper", json!({}), &behind_entrypoint, None),
         ("NoProbePort", json!({}), &consul, Some((PROBE_PORT, ""))),
         ("Exec", json!({}), &consul, Some(("CONVENE_EXEC", "true"))),
     ];

@@ -176,13 +176,9 @@ impl AgentCommand {
     /// Consul's image does not count as a wrapper. Assumed to be true if part of the config could
     /// not be read.
     pub fn runs_other_programs(&self) -> bool {
-        let is_on = |key| self.config.boolean(key) == Some(true);
         !self.read_errors.is_empty()
             || self.wrapper_word_count() > 0
-            || self.config.get("watches").is_some()
-            || is_on("enable_script_checks")
-            || is_on("enable_local_script_checks")
-            || self.config.boolean("disable_remote_exec") == Some(false)
+            || self.config.runs_other_programs()
     }
 
     /// Returns the number of arguments that belong to wrappers: those before Consul or its image's

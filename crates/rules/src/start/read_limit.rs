@@ -12,10 +12,11 @@ pub struct ReadLimitFacts {
     /// Whether another server reports itself as the leader.
     pub has_other_leader: bool,
     pub has_probe_port: bool,
-    /// Whether the command starts Consul through another program.
+    /// Whether the command starts Consul through a program other than its image's entrypoint.
     pub has_wrapper: bool,
     pub runs_other_programs: bool,
     pub is_config_complete: bool,
+    /// Whether the user's request limits are in effect, or are in a flag, which no file overrides.
     pub has_request_limits: bool,
 }
 
@@ -36,7 +37,7 @@ pub enum Obstacle {
     Exec,
     #[error("without --probe-port, the server could be Ready while it still refuses reads")]
     NoProbePort,
-    #[error("a wrapper starts Consul, and would get the SIGHUP that lifts the limit")]
+    #[error("a wrapper starts Consul, and may not pass on the limit or survive its reload")]
     Wrapper,
     #[error("convene cannot read all of the agent's config")]
     UnreadConfig,
@@ -45,7 +46,7 @@ pub enum Obstacle {
          the reload would restart"
     )]
     OtherPrograms,
-    #[error("the agent's config sets limits.request_limits, which the limit would override")]
+    #[error("the agent's config turns on limits.request_limits, or sets it with -hcl")]
     RequestLimits,
 }
 

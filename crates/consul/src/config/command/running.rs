@@ -7,6 +7,7 @@ use nix::unistd::Pid;
 use serde_json::Value;
 use std::ffi::{OsStr, OsString};
 use std::fs;
+use std::iter::successors;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -30,8 +31,20 @@ pub struct RunningAgent {
 impl RunningAgent {
     /// Returns the agent that uses a data directory.
     pub fn find(data_dir: &Path) -> Option<Self> {
+        Self::all_using(data_dir).next()
+    }
+
+    /// Like [`Self::find`], among the descendants of this process. With `hostPID`, the agents of
+    /// other Pods are visible too, and their data directories can have the same path.
+    pub fn find_descendant(data_dir: &Path) -> Option<Self> {
+        Self::all_using(data_dir).find(|agent| {
+            successors(parent_of(agent.pid), |pid| parent_of(*pid)).any(|pid| pid == Pid::this())
+        })
+    }
+
+    fn all_using(data_dir: &Path) -> impl Iterator<Item = Self> {
         let wanted_dir = fs::canonicalize(data_dir).unwrap_or_else(|_| data_dir.to_owned());
-        running_agents().find(|agent| agent.data_dir == wanted_dir)
+        running_agents().filter(move |agent| agent.data_dir == wanted_dir)
     }
 
     /// Returns the effective config, including the settings that convene added.
@@ -171,6 +184,12 @@ pub(super) fn is_in_nested_pid_namespace(process: &Path) -> bool {
     depth(process)
         .zip(depth(Path::new("/proc/self")))
         .is_some_and(|(depth, own_depth)| depth > own_depth)
+}
+
+fn parent_of(pid: Pid) -> Option<Pid> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"))?;
+    parent.trim().parse().ok().map(Pid::from_raw)
 }
 
 /// Returns a process's start time, which the kernel reports relative to boot.
