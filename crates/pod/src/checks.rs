@@ -10,7 +10,10 @@ mod problem;
 
 pub use dns::{discovers_by_api, may_wait_for_dns};
 pub use init::{bootstrap_forced, config_not_loaded, hides_config_from_init, init_mismatch};
-pub use probes::{checks_voter, convene_probe_port, liveness_probe, needs_leader, probe_port};
+pub use probes::{
+    checks_voter, convene_probe_port, liveness_probe, may_be_convenes_readiness, needs_leader,
+    probe_port,
+};
 pub use problem::Problem;
 
 use crate::agent::Agent;

@@ -6,6 +6,8 @@ use crate::read::address::fixed_address;
 use crate::read::rbac::{covered_replicas, generated_namesake, grants_pod_list};
 use crate::values::name;
 use crate::version::is_docker_official_image;
+use convene_pod::discovery::{pod_labels, publishes_not_ready, service_selects};
+use convene_pod::{Form, Setting};
 
 pub(super) fn notes(servers: &Servers) -> Vec<String> {
     [
@@ -15,6 +17,7 @@ pub(super) fn notes(servers: &Servers) -> Vec<String> {
         dropped_intentions_note(servers),
         post_start_note(servers),
         fixed_address_note(servers),
+        refused_reads_note(servers),
         Some(coverage_note(servers)),
     ]
     .into_iter()
@@ -82,6 +85,22 @@ fn fixed_address_note(servers: &Servers) -> Option<String> {
          docs/statefulset.md#your-own-services"
             .to_owned()
     })
+}
+
+/// Names a Service that sends applications to a server while that refuses reads.
+fn refused_reads_note(servers: &Servers) -> Option<String> {
+    let convene = servers.agent.convene();
+    if convene.refuse_reads_until_ready != Setting::Is(true) || servers.agent.form != Form::Run {
+        return None;
+    }
+    let labels = pod_labels(&servers.objects.spec);
+    let service = (servers.objects.services.iter())
+        .find(|it| publishes_not_ready(it) && service_selects(it, &labels))?;
+    Some(format!(
+        "the Service {} also publishes unready servers, which refuse reads. Applications need a \
+         Service of the ready servers, without publishNotReadyAddresses",
+        service.metadata.name.as_deref()?
+    ))
 }
 
 /// States the maximum number of replicas that the Role and the Services cover, and how to scale

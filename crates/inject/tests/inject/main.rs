@@ -22,6 +22,7 @@ mod options;
 mod other_workloads;
 mod output;
 mod ports;
+mod read_limit;
 mod reader;
 mod scripts;
 mod secrets;
@@ -380,11 +381,14 @@ fn report_mentions_assumed_role_and_missing_token() {
 }
 
 /// Returns the warnings about a manifest.
+/// Returns the warnings, except for `WrongAnswers`. Every manifest with an init container gets that
+/// one, and [`read_limit`] tests it.
 fn warnings(manifest: &str) -> Vec<String> {
     let report = inject(manifest).report.join("\n");
     report
         .lines()
         .filter_map(|line| line.trim_start().strip_prefix("warning: "))
+        .filter(|warning| !warning.starts_with("WrongAnswers"))
         .map(str::to_owned)
         .collect()
 }
@@ -851,6 +855,12 @@ fn unmodified_documents_are_preserved_byte_for_byte() {
     let server = files
         .map(|file| std::fs::read_to_string(format!("{directory}{file}.yaml")).unwrap())
         .join("---\n");
+    let grace_period = "- {name: CONVENE_GRACE_PERIOD";
+    let limit = "- {name: CONVENE_REFUSE_READS_UNTIL_READY, value: \"true\"}";
+    let server = server.replace(
+        grace_period,
+        &format!("{limit}\n            {grace_period}"),
+    );
     let output = inject_with(&server, "convene").unwrap();
     assert_eq!(output.manifest, server, "{:?}", output.report);
 }

@@ -26,6 +26,9 @@ pub struct Convene {
     /// An address that is a variable, such as the Pod's IP, is omitted.
     pub probe_port: Setting<ProbePort>,
     pub auto_repair: Setting<bool>,
+    pub refuse_reads_until_ready: Setting<bool>,
+    /// The value of `--leave` in the command that stops the agent.
+    pub leave: Option<String>,
     /// The grace period of the command that stops the agent: `convene run` or the preStop hook.
     pub grace_period: Setting<Duration>,
 }
@@ -86,6 +89,8 @@ impl Agent<'_> {
             has_install: install.is_some(),
             probe_port: Setting::parse(&start_option("probe-port"), probe_port),
             auto_repair: Setting::parse(&start_option("auto-repair"), values::boolean),
+            refuse_reads_until_ready: self.switch("refuse-reads-until-ready"),
+            leave: self.option(stop_command, "leave").pop(),
             grace_period: Setting::parse(
                 &self.option(stop_command, "grace-period"),
                 values::duration,
@@ -95,9 +100,15 @@ impl Agent<'_> {
 
     /// Whether `convene run` has `--exec`.
     pub(super) fn is_exec(&self) -> bool {
-        self.command.has_word("--exec")
-            || Setting::parse(&self.option(&self.command, "exec"), values::boolean)
-                == Setting::Is(true)
+        self.switch("exec") == Setting::Is(true)
+    }
+
+    /// Returns a flag of `convene run` that needs no value.
+    fn switch(&self, name: &str) -> Setting<bool> {
+        if self.command.has_word(&format!("--{name}")) {
+            return Setting::Is(true);
+        }
+        Setting::parse(&self.option(&self.command, name), values::boolean)
     }
 
     /// Returns the values of a flag in `command`, or else those of its environment variable.

@@ -2,6 +2,7 @@
 
 use super::{Mistake, Problem};
 use crate::agent::{Agent, Form, Setting};
+use crate::command::CommandLine;
 use k8s_openapi::api::core::v1::{Container, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
@@ -24,6 +25,15 @@ fn target(probe: &Option<Probe>) -> String {
 pub fn checks_voter(probe: &Option<Probe>) -> bool {
     let target = target(probe);
     target.contains("operator") || target.contains("check ready") || VOTER_PATHS.contains(&&*target)
+}
+
+/// Whether a probe is convene's readiness probe, or runs a script file that may call it.
+pub fn may_be_convenes_readiness(probe: &Option<Probe>) -> bool {
+    let command = CommandLine::of_exec(probe.as_ref().and_then(|it| it.exec.as_ref()));
+    let target = target(probe);
+    command.calls_convene("check") && command.has_word("ready")
+        || command.script_file().is_some()
+        || VOTER_PATHS.iter().any(|path| target.contains(path))
 }
 
 /// Whether a probe fails without a leader. An HTTP probe of `/v1/status/leader` does not, because

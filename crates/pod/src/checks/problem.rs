@@ -94,5 +94,6 @@ pub enum Problem {
     VoterMissing,
     WritesFail,
     WritesHang,
+    WrongAnswers,
     WrongDatacenter,
 }
