@@ -33,3 +33,4 @@ mod strict;
 mod sync;
 mod tutorial;
 mod volumes;
+mod wrong_answers;

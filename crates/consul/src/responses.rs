@@ -183,6 +183,10 @@ impl Member {
         self.status == 1
     }
 
+    pub fn is_leaving(&self) -> bool {
+        self.status == 2
+    }
+
     /// Whether the member has left or is leaving.
     pub fn has_left(&self) -> bool {
         matches!(self.status, 2 | 3)

@@ -37,6 +37,7 @@ mod storage_class;
 mod table;
 mod tokens;
 mod wiring;
+mod wrong_answers;
 mod zones;
 
 pub use agents::servers_not_tracking_leader;

@@ -20,6 +20,14 @@ impl TestNamespace {
         self.wait_for_findings("doctor to report no findings", token, <[Value]>::is_empty);
     }
 
+    /// Like [`Self::assert_no_findings`], for servers that deserve one finding.
+    #[track_caller]
+    pub fn assert_only_finding(&self, reason: &str, token: &str) {
+        self.wait_for_findings(&format!("no finding but {reason}"), token, |findings| {
+            findings.iter().map(|it| &it["reason"]).eq([reason])
+        });
+    }
+
     /// Waits until `doctor` reports `reason`, and returns all of its findings.
     #[track_caller]
     pub fn wait_for_finding(&self, reason: &str, token: &str) -> Vec<Value> {

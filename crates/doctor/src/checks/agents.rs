@@ -1,9 +1,9 @@
 //! Checks based on the state that the servers' agents report.
 
 use super::check::Finding;
+use super::clients::client_count;
 use super::commands;
 use super::log_search::{last_errors, server_join_error};
-use super::manifests::cluster_size;
 use super::pods::blocks_rollout;
 use super::setup::{has_stable_addresses, lacks_token, per_pod_service};
 use super::wiring::has_not_formed;
@@ -430,16 +430,9 @@ pub fn writes_fail(view: &View) -> Option<Finding> {
 /// is meant to preserve the applications' locks while a server restarts. But any member can declare
 /// a server failed for the whole pool, so the clients' shorter timeout applies.
 pub fn locks_with_clients(view: &View) -> Option<Finding> {
-    let client_count = view
-        .agents()
-        .flat_map(|(_, agent)| &agent.runtime_config)
-        .filter(|runtime_config| runtime_config.suspicion_mult > Some(DEFAULT_SUSPICION_MULT))
-        .filter_map(|runtime_config| {
-            runtime_config
-                .alive_members?
-                .checked_sub(cluster_size(view))
-        })
-        .find(|count| *count > 0)?;
+    let mut configs = view.agents().flat_map(|(_, agent)| &agent.runtime_config);
+    configs.find(|config| config.suspicion_mult > Some(DEFAULT_SUSPICION_MULT))?;
+    let client_count = client_count(view).filter(|count| *count > 0)?;
     let fix = "connect the applications that hold locks to a client agent, or create their \
                sessions with \"NodeChecks\": []. Then remove suspicion_mult, or components/locks: \
                docs/applications.md#locks";

@@ -1,7 +1,8 @@
-//! Finds crash-looping client agents. A client that never starts is invisible to the servers.
+//! Counts the client agents, and finds crash-looping ones, which are invisible to the servers.
 
 use super::check::Finding;
 use super::commands;
+use super::manifests::cluster_size;
 use crate::cluster::View;
 use convene_kubernetes::pod::{container_statuses, has_terminated, is_terminating};
 use convene_pod::{Agent, agent_container, runs_consul};
@@ -13,6 +14,22 @@ use kube::ResourceExt;
 const RELEASE_LABELS: [&str; 2] = ["app.kubernetes.io/instance", "release"];
 /// How long an agent must run before its start counts as successful.
 const STARTUP_TIME: SignedDuration = SignedDuration::from_secs(30);
+
+/// Returns the number of live gossip members that are not servers. The members' total is used,
+/// because ACLs can hide the clients from the list.
+pub fn client_count(view: &View) -> Option<usize> {
+    let counts = view.agents().filter_map(|(_, agent)| {
+        // A former server can still be alive or leaving, although it is no Raft peer.
+        let servers = agent.members.as_ref()?.iter();
+        let server_count = servers
+            .filter(|it| it.is_alive() || it.is_leaving())
+            .count();
+        let member_count = agent.runtime_config.as_ref()?.alive_members?;
+        Some(member_count.saturating_sub(server_count.max(cluster_size(view))))
+    });
+    // A server that joins between an agent's two responses would look like a client.
+    counts.min()
+}
 
 pub fn clients_crash(view: &View) -> Option<Finding> {
     let crashing_clients: Vec<_> = (view.objects.all_pods.items_or_empty().iter())

@@ -190,6 +190,19 @@ pub fn runtime_config(view: &mut View, number: usize) -> &mut RuntimeConfig {
     agent(view, number).runtime_config.as_mut().unwrap()
 }
 
+/// Replaces convene's readiness probe, and accepts the wrong answers that this can cause.
+pub fn set_own_readiness_probe(view: &mut View, probe: Value) {
+    view.edit_container(|it| it.readiness_probe = typed(probe));
+    add_env_var(view, "CONVENE_REFUSE_READS_UNTIL_READY", "false");
+}
+
+/// Adds a live member to the gossip pool. It is a client unless the servers' list names it.
+pub fn add_gossip_member(view: &mut View) {
+    for number in 0..view.servers.len() {
+        *runtime_config(view, number).alive_members.as_mut().unwrap() += 1;
+    }
+}
+
 /// Applies a merge patch to a server's Pod.
 pub fn patch_pod(view: &mut View, number: usize, change: Value) {
     change_pod(&mut view.servers[number], &change);

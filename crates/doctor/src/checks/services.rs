@@ -8,7 +8,7 @@ use super::setup::{self, has_stable_addresses, per_pod_service};
 use crate::cluster::{Server, View};
 use convene_kubernetes::pod::{addresses, is_terminating};
 use convene_pod::discovery::{cluster_ips, is_headless, publishes_not_ready, service_selects};
-use convene_pod::{Form, checks, joined_command, running_containers};
+use convene_pod::{Form, checks, running_containers};
 use convene_report::Reason;
 use k8s_openapi::api::core::v1::Service;
 use kube::ResourceExt;
@@ -175,9 +175,8 @@ pub fn server_address(view: &View) -> Option<Finding> {
     let fix = match view.objects.agent().form {
         Form::Plain => add_convene_advice(view),
         _ if servers.iter().all(predates_convene) => finish_rollout(view, &servers),
-        _ if view.objects.is_hashicorps_chart() => {
-            "create the Services and the Role: docs/migrate.md#hashicorps-chart".to_owned()
-        }
+        // The probe of that chart passes too early for servers that keep their votes.
+        Form::Run if view.objects.is_hashicorps_chart() => return None,
         _ if servers.len() < view.servers.len() => {
             "give each of these servers a per-Pod Service, named after its Pod, like the other \
              servers have"
@@ -242,14 +241,12 @@ pub fn service_not_advertised(view: &View) -> Option<Finding> {
 
 /// Returns the advice for servers that do not use convene yet.
 fn add_convene_advice(view: &View) -> String {
-    // Older versions of HashiCorp's chart bypass the image's entrypoint, which is what starts
-    // convene.
-    let is_old_chart = joined_command(view.objects.container()).contains("exec /bin/consul agent");
-    let upgrade = if is_old_chart {
-        ". First upgrade the chart to 0.33.0 or newer"
-    } else {
-        ""
-    };
+    if view.objects.is_hashicorps_chart() {
+        return "run the servers with convene, so that each leaves the cluster safely before its \
+                address changes. Use `convene inject --pod-services=false` as the post-renderer of \
+                this Helm release: docs/hashicorp-chart.md#add-convene-with-a-post-renderer"
+            .to_owned();
+    }
     let inject = if is_federated_over_pod_ips(view) {
         "run the servers with convene, but without per-Pod Services, whose ClusterIPs the other \
          datacenters cannot reach: `convene inject --pod-services=false FILE`"
@@ -257,14 +254,7 @@ fn add_convene_advice(view: &View) -> String {
         "run the servers with convene, and give each a per-Pod Service. `convene inject FILE` \
          adds both to your manifest"
     };
-    commands::helm_fix_or(
-        view,
-        &format!(
-            "set server.image to an image that contains convene, as in \
-             docs/migrate.md#hashicorps-chart{upgrade}"
-        ),
-        format!("{inject}: docs/statefulset.md"),
-    )
+    format!("{inject}: docs/statefulset.md")
 }
 
 /// Whether a server knows another datacenter, and has no WAN address other than its Pod's.

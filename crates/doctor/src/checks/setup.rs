@@ -28,9 +28,9 @@ pub fn convene_handles_shutdown(agent: &Agent) -> bool {
     }
 }
 
-/// Returns the names of the `CONSUL_` environment variables that `envFrom` may have set, as read
-/// from a running container. `None` if they are unknown.
-fn env_from_variable_names(view: &View) -> Option<&[String]> {
+/// Returns the names of Consul's and convene's environment variables that `envFrom` may have set,
+/// as read from a running container. `None` if they are unknown.
+pub fn env_from_variable_names(view: &View) -> Option<&[String]> {
     if view.objects.container().env_from.iter().flatten().count() == 0 {
         return Some(&[]);
     }
@@ -156,8 +156,11 @@ fn assumed_grace_period(agent: &Agent) -> Option<u64> {
 /// Whether Consul has ACLs, and convene is known to have no token.
 pub fn lacks_token(view: &View) -> bool {
     let manifest = view.objects.agent();
-    // With HashiCorp's chart, no token is missing: convene reads the chart's own token.
-    if manifest.form == Form::Plain || view.objects.is_hashicorps_chart() {
+    // In the combined image, convene reads the token of HashiCorp's chart. The Role that `inject`
+    // adds does not allow that.
+    let reads_charts_token =
+        view.objects.is_hashicorps_chart() && manifest.convene().path.is_none();
+    if manifest.form == Form::Plain || reads_charts_token {
         return false;
     }
     let needs_token = view
@@ -181,7 +184,13 @@ pub fn token_missing(view: &View) -> Option<Finding> {
                        without operator:read, convene cannot check whether a server is a voter\n\
                        without agent:write, convene cannot make a server rejoin its peers"
         .to_owned();
-    let mut fix = mount_token_commands(view);
+    let mut fix = if view.objects.is_hashicorps_chart() {
+        "create a token, and give the post-renderer --token-secret: \
+         docs/hashicorp-chart.md#add-convene-with-a-post-renderer"
+            .to_owned()
+    } else {
+        mount_token_commands(view)
+    };
     if view.objects.agent().form.exits_before_agent() {
         details += "\n\
                     without agent:write, convene makes a server leave by sending SIGINT to its \

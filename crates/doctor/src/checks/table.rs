@@ -4,7 +4,8 @@ use super::check::{Check, CheckInput, CheckOutcome, Finding, OutageRelevance, Se
 use super::{
     Problem, agents, applications, auto_repair, backups, catalog, certificates, clients, crashes,
     disks, exposure, foreign, identity, liveness, logs, manifests, mesh, name_collision, pods,
-    readiness, role_coverage, secrets, server_port, services, setup, tokens, wiring, zones,
+    readiness, role_coverage, secrets, server_port, services, setup, tokens, wiring, wrong_answers,
+    zones,
 };
 use crate::cluster::slow::SETTLE_TIME;
 use crate::cluster::{View, WriteAvailability};
@@ -229,6 +230,12 @@ checks! {
     ReadinessProbe Warning NotUrgent [Marker] manifests::readiness_probe,
         "During a rollout, Kubernetes can restart a server before the previous one is a voter \
          again.";
+    WrongAnswers Warning NotUrgent [Services] wrong_answers::early_readiness,
+        "A restarted server keeps its vote, and passes its readiness probe before it has caught \
+         up. Its Services can then deny data that exists, for example with NXDOMAIN.";
+    WrongAnswers Warning NotUrgent [Services, Token, ContainerFiles] wrong_answers::no_read_limit,
+        "A restarted server keeps its vote, and answers client agents before it has caught up. \
+         They can then deny data that exists, for example with NXDOMAIN.";
     UpdateStrategy Warning NotUrgent [] manifests::update_strategy,
         "A rollout replaces several servers at once, which can cost the quorum.";
     HostNetworkDns Warning Related [Marker] manifests::host_network_dns,

@@ -31,6 +31,7 @@ const CASES: &[&[CheckCase]] = &[
     secrets::tests::CASES,
     services::tests::CASES,
     setup::tests::CASES,
+    wrong_answers::tests::CASES,
     zones::tests::CASES,
 ];
 const FIXES: &[&[FixCase]] = &[
@@ -237,16 +238,38 @@ fn fixes_for_hashicorps_chart_use_helm_values() {
     };
     for (reason, expected) in [
         ("CpuLimit", "server.resources.limits.cpu"),
-        ("ServerAddress", "server.image"),
+        ("ServerAddress", "--pod-services=false"),
         // HashiCorp's chart has no setting for probes.
         ("ReadinessProbe", "kubectl"),
     ] {
         assert!(fix(reason).contains(expected), "{}", fix(reason));
     }
-    let mut old_chart = hashicorp_chart_cluster();
-    old_chart
-        .edit_container(|it| it.command = Some(vec!["exec /bin/consul agent -server".to_owned()]));
-    assert!(advises(&old_chart, "0.33.0"));
+}
+
+#[test]
+fn hashicorps_chart_with_convene_needs_its_probe_only_with_per_pod_services() {
+    let mut view = hashicorp_chart_cluster();
+    view.has_marker = Some(true);
+    view.edit_container(|it| it.image = Some("example/consul-convene:1.22.6".to_owned()));
+    assert_eq!(reported_checks(&view), ["CpuLimit"]);
+    let service = json!({"spec": {"publishNotReadyAddresses": true}});
+    for server in &mut view.servers {
+        server.service = Known::Is(Some(typed(service.clone())));
+    }
+    assert_eq!(reported_checks(&view), ["WrongAnswers", "CpuLimit"]);
+    assert!(advises(&view, "hashicorp-chart.md#move-from"));
+}
+
+#[test]
+fn hashicorps_chart_needs_a_token_only_under_the_post_renderer() {
+    let mut view = hashicorp_chart_cluster();
+    view.has_marker = Some(true);
+    enable_acls(&mut view);
+    view.edit_container(|it| it.image = Some("example/consul-convene:1.22.6".to_owned()));
+    assert_eq!(reported_checks(&view), ["CpuLimit"]);
+    let script = "exec /convene/convene run -- docker-entrypoint.sh consul agent -server";
+    view.edit_container(|it| it.command.as_mut().unwrap()[2] = script.to_owned());
+    assert_eq!(reported_checks(&view), ["TokenMissing", "CpuLimit"]);
 }
 
 #[test]
@@ -288,7 +311,7 @@ fn no_findings_if_only_pods_and_services_are_readable() {
     let mut view = example_cluster(3);
     make_all_unreachable(&mut view);
     (view.objects.services, view.objects.budgets, view.has_marker) = Default::default();
-    view.edit_container(|it| it.readiness_probe = None);
+    set_own_readiness_probe(&mut view, Value::Null);
     assert_eq!(reported_checks(&view), [""; 0]);
 }
 

@@ -24,8 +24,9 @@ const FILE_TERMINATOR: char = '\x0c';
 const FIND_AGENT: &str = include_str!("find-agent.sh");
 /// Must run after [`FIND_AGENT`].
 const PRINT_CONFIG_FILES: &str = include_str!("print-config.sh");
-/// Prints only the names of Consul's environment variables, because the values can be secrets.
-const PRINT_VARIABLE_NAMES: &str = r"env | sed -n 's/^\(CONSUL_[A-Z_]*\)=..*/\1/p'";
+/// Prints only the names of Consul's and convene's environment variables, because the values can be
+/// secrets.
+const PRINT_VARIABLE_NAMES: &str = r"env | sed -n -E 's/^((CONSUL|CONVENE)_[A-Z_]*)=..*/\1/p'";
 
 /// Runs shell commands in the Consul container of a server's Pod.
 pub struct Shell<'a> {

@@ -27,9 +27,8 @@ pub const CASES: &[CheckCase] = &[
         |view| {
             view.edit_spec(|it| it.pod_management_policy = None);
             // This path returns 200 even without a leader, so the probe does not need one.
-            let probe =
-                json!({"exec": null, "httpGet": {"path": "/v1/status/leader", "port": 8500}});
-            view.edit_container(|it| merge(it.readiness_probe.as_mut().unwrap(), &probe));
+            let probe = json!({"httpGet": {"path": "/v1/status/leader", "port": 8500}});
+            set_own_readiness_probe(view, probe);
             view.edit_spec(|it| it.min_ready_seconds = Some(30));
         },
     ),
@@ -101,10 +100,10 @@ pub const CASES: &[CheckCase] = &[
     ),
     (
         "ReadinessProbe",
-        |view| view.edit_container(|it| it.readiness_probe = None),
+        |view| set_own_readiness_probe(view, Value::Null),
         // The cluster marker shows that the servers use convene, which makes a rollout safe.
         |view| {
-            view.edit_container(|it| it.readiness_probe = None);
+            set_own_readiness_probe(view, Value::Null);
             view.has_marker = Some(true);
         },
     ),
@@ -399,7 +398,7 @@ fn servers_may_share_the_only_node() {
 #[test]
 fn readiness_probe_is_irrelevant_without_rollouts() {
     let mut view = example_cluster(3);
-    view.edit_container(|it| it.readiness_probe = None);
+    set_own_readiness_probe(&mut view, Value::Null);
     view.rollout.is_on_delete = true;
     assert_eq!(reported_checks(&view), [""; 0]);
 }

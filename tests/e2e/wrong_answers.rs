@@ -1,0 +1,52 @@
+//! Tests `doctor`'s fixes against wrong answers, and the guide's step for existing client agents.
+
+use support::command::variable;
+use support::namespace::{TestNamespace, address};
+
+/// Client agents without convene.
+const CLIENTS: &str = "
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {name: consul-client}
+spec:
+  selector: {matchLabels: {app: client}}
+  template:
+    metadata: {labels: {app: client}}
+    spec:
+      containers:
+        - {name: consul, image: CONSUL_IMAGE, args: [agent, -client=0.0.0.0, -retry-join=consul, -advertise=$(POD_IP)],
+           env: [{name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}]}
+";
+
+#[test]
+fn doctor_finds_and_fixes_both_causes_and_existing_clients_run_under_convene() {
+    let servers = TestNamespace::new(&[]);
+    servers.allow_root();
+    let manifest = include_str!("plain.yaml").replace("CONSUL_IMAGE", &variable("CONSUL_IMAGE"));
+    servers.write_file("consul.yaml", &manifest);
+    servers.sh("convene inject consul.yaml | kubectl apply -f -");
+    let voters = servers.wait_for_cluster(3);
+    servers.apply_manifest(CLIENTS);
+    servers.wait_for_rollout("daemonset/consul-client");
+    servers
+        .run_commands("statefulset.md", "Run your client agents under convene")
+        .unwrap();
+    servers.wait_for("clients that have joined", || {
+        let clients = servers.pods("app=client");
+        let has_joined = |pod| Some(servers.agent(address(pod)?).leader().is_some());
+        clients.len() == 3 && clients.iter().all(|pod| has_joined(pod) == Some(true))
+    });
+    servers.assert_no_findings("");
+
+    for fault in [
+        "kubectl set env statefulset/consul CONVENE_REFUSE_READS_UNTIL_READY-",
+        r#"kubectl patch statefulset consul --type=json -p '[{"op": "replace",
+            "path": "/spec/template/spec/containers/0/readinessProbe",
+            "value": {"exec": {"command": ["consul", "operator", "raft", "list-peers"]}}}]'"#,
+    ] {
+        servers.sh(fault);
+        servers.wait_for_cluster(3);
+        servers.follow_fix("WrongAnswers", "");
+        assert_eq!(servers.wait_for_cluster(3), voters);
+    }
+}
