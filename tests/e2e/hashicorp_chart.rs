@@ -1,5 +1,7 @@
-//! Tests convene in the servers of HashiCorp's Helm chart. The test first changes only the server
-//! image, then adds `deploy/hashicorp-chart`, and finally reverts to the original image.
+//! Tests both ways to add convene to HashiCorp's Helm chart: the post-renderer, and the combined
+//! image with `deploy/hashicorp-chart`.
+
+mod post_renderer;
 
 use reqwest::Method;
 use serde_json::json;
@@ -10,22 +12,25 @@ use support::namespace::{TOKEN, TestNamespace, addresses, is_ready};
 use support::whole_state::Acls;
 use support::writer::LIGHT_WRITE_INTERVAL;
 
-/// Creates the Secrets and config for gossip encryption, ACLs, TLS and an HTTPS-only API. In a real
-/// release, the chart creates them.
-const SECURE: &str = r#"
+const MANIFEST: &str = include_str!("hashicorp_chart.yaml");
+
+/// Creates the Secrets for gossip encryption and TLS. In a real release, the chart creates them.
+const SECRETS: &str = r#"
 kubectl create secret generic consul-gossip-encryption-key --from-literal=key=pXoaLOJmaSWyGqaGcbFhyEqxxlMF7r5C2R1vLD2xI4o=
 consul tls ca create && consul tls cert create -server
 kubectl create secret generic consul-server-cert --from-file=ca.crt=consul-agent-ca.pem \
   --from-file=tls.crt=dc1-server-consul-0.pem --from-file=tls.key=dc1-server-consul-0-key.pem
-kubectl create configmap consul-secure --from-literal=address=https://localhost:8501 --from-literal=authority=/consul/tls/ca.crt --from-literal=secure.json='{
+"#;
+
+/// Creates the config for ACLs, TLS and an HTTPS-only API.
+const SECURE_CONFIG: &str = r#"kubectl create configmap consul-secure --from-literal=address=https://localhost:8501 --from-literal=authority=/consul/tls/ca.crt --from-literal=secure.json='{
   "acl": {"enabled": true, "default_policy": "deny", "enable_token_persistence": true},
   "ports": {"http": -1, "https": 8501, "grpc": -1, "grpc_tls": 8502},
   "tls": {
     "defaults": {"ca_file": "/consul/tls/ca.crt", "cert_file": "/consul/tls/tls.crt", "key_file": "/consul/tls/tls.key", "verify_outgoing": true},
     "internal_rpc": {"verify_incoming": true, "verify_server_hostname": true}
   }
-}'
-"#;
+}'"#;
 
 /// Applies the servers with the image in the environment variable named `image`. Servers with an
 /// ordinal below `partition` are not updated.
@@ -37,10 +42,11 @@ fn apply_release(servers: &TestNamespace, image: &str, update: &str, partition: 
         ("UPDATE", update),
         ("PARTITION", &partition),
     ];
-    let manifest = include_str!("hashicorp_chart.yaml").to_owned();
     let manifest = placeholders
         .iter()
-        .fold(manifest, |text, (word, value)| text.replace(word, value));
+        .fold(MANIFEST.to_owned(), |text, (word, value)| {
+            text.replace(word, value)
+        });
     let file = servers.write_file("chart.yaml", &manifest);
     servers.kubectl(&format!("apply --warnings-as-errors -f {file}"));
 }
@@ -96,13 +102,8 @@ fn update_without_losing_voters(servers: &TestNamespace) {
     }
 }
 
-#[test]
-fn convene_can_be_added_to_and_removed_from_a_secure_release() {
-    let mut servers = TestNamespace::new(&["tls"]);
-    servers.write_interval = LIGHT_WRITE_INTERVAL;
-    servers.sh(SECURE);
-    apply_release(&servers, "CONSUL_IMAGE", "first", 0);
-    // Bootstrap ACLs, as the chart's Job does.
+/// Bootstraps ACLs, as the chart's Job does.
+fn bootstrap_acls(servers: &TestNamespace) {
     let bootstrap = json!({"BootstrapSecret": TOKEN}).to_string();
     servers.wait_for("a token", || {
         // If the bootstrap response was lost, the token already exists and the lookup succeeds.
@@ -114,6 +115,16 @@ fn convene_can_be_added_to_and_removed_from_a_secure_release() {
     servers.kubectl(&format!(
         "create secret generic consul-bootstrap-acl-token --from-literal=token={TOKEN}"
     ));
+}
+
+#[test]
+fn convene_can_be_added_to_and_removed_from_a_secure_release() {
+    let mut servers = TestNamespace::new(&["tls"]);
+    servers.write_interval = LIGHT_WRITE_INTERVAL;
+    servers.sh(SECRETS);
+    servers.sh(SECURE_CONFIG);
+    apply_release(&servers, "CONSUL_IMAGE", "first", 0);
+    bootstrap_acls(&servers);
     let before = ids(&servers.wait_for_cluster(3));
     let state = servers.store_whole_state(Acls::On);
 

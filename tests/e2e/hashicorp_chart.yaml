@@ -39,6 +39,7 @@ data:
       "server": true, "bootstrap_expect": 3, "retry_join": ["consul-server.NAMESPACE.svc:8301"],
       "bind_addr": "0.0.0.0", "client_addr": "0.0.0.0", "data_dir": "/consul/data", "datacenter": "dc1",
       "leave_on_terminate": true, "autopilot": {"min_quorum": 2}, "connect": {"enabled": true},
+      "limits": {"request_limits": {"mode": "disabled", "read_rate": -1, "write_rate": -1}},
       "ports": {"grpc": 8502, "grpc_tls": -1, "serf_lan": 8301}
     }
 ---
