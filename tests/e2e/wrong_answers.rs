@@ -3,6 +3,11 @@
 use support::command::variable;
 use support::namespace::{TestNamespace, address};
 
+/// Keeps `doctor` from reporting `SameNode`.
+const ANTI_AFFINITY: &str = "affinity: {podAntiAffinity: {\
+    requiredDuringSchedulingIgnoredDuringExecution: [{topologyKey: kubernetes.io/hostname, \
+    labelSelector: {matchLabels: {app: consul}}}]}}";
+
 /// Client agents without convene.
 const CLIENTS: &str = "
 apiVersion: apps/v1
@@ -23,7 +28,8 @@ fn doctor_finds_and_fixes_both_causes_and_existing_clients_run_under_convene() {
     let servers = TestNamespace::new(&[]);
     servers.allow_root();
     let manifest = include_str!("plain.yaml").replace("CONSUL_IMAGE", &variable("CONSUL_IMAGE"));
-    servers.write_file("consul.yaml", &manifest);
+    let spread = format!("{ANTI_AFFINITY}\n      containers:");
+    servers.write_file("consul.yaml", &manifest.replace("containers:", &spread));
     servers.sh("convene inject consul.yaml | kubectl apply -f -");
     let voters = servers.wait_for_cluster(3);
     servers.apply_manifest(CLIENTS);

@@ -91,3 +91,8 @@ pub fn keeps_vote(agent: &Agent, stateful_set: &StatefulSetSpec, advertises_serv
 pub fn persists_tokens(config: &AgentConfig) -> bool {
     config.boolean("acl.enable_token_persistence") == Some(true)
 }
+
+/// Whether the agent has ACLs, and does not [persist its tokens](persists_tokens).
+pub fn drops_tokens(config: &AgentConfig) -> bool {
+    config.acls_enabled() == Some(true) && !persists_tokens(config)
+}

@@ -125,6 +125,7 @@ fn add_restart_and_remove(acls: Acls) {
     let state = release.install("CONSUL_IMAGE");
     let before = release.servers.wait_for_voters(3);
     release.servers.take_raft_snapshots();
+    release.sh(&block(GUIDE, ADD, "helm get manifest"));
     for flags in ["", "--set update=later"] {
         let (fewest_voters, after) = release.upgrade(ADD, flags);
         assert!(fewest_voters >= 2);

@@ -5,7 +5,7 @@ use convene_consul::config::{AgentConfig, DEFAULT_DATA_DIR, Format, SERVER_PORT,
 use convene_consul::credentials::Tls;
 use convene_consul::http::{HTTP_PORT, HTTPS_PORT};
 use convene_pod::Agent;
-use convene_pod::read_limit::{Obstacle, persists_tokens};
+use convene_pod::read_limit::{Obstacle, drops_tokens};
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
 use std::net::IpAddr;
@@ -137,7 +137,7 @@ impl Settings {
             bootstraps_alone: config.bootstraps_alone(),
             has_default_token: config.has_default_token(),
             read_limit_obstacle: Obstacle::in_config(config),
-            drops_tokens_on_reload: config.acls_enabled() == Some(true) && !persists_tokens(config),
+            drops_tokens_on_reload: drops_tokens(config),
             gossip_key: config.text("encrypt").map(KeyId::of),
             overridden_ports: DEFAULT_PORTS
                 .into_iter()

@@ -4,7 +4,9 @@ use crate::options::Options;
 use crate::read::Servers;
 use crate::read::address::fixed_address;
 use convene_pod::checks::{Mistake, Problem};
-use convene_pod::read_limit::{Obstacle, READ_LIMIT_VAR, keeps_vote, persists_tokens};
+use convene_pod::read_limit::{
+    Obstacle, READ_LIMIT_VAR, drops_tokens, keeps_vote, persists_tokens,
+};
 use convene_pod::{Form, Setting};
 
 const GUIDE: &str = "docs/limits.md#wrong-answers-from-a-restarted-server";
@@ -17,6 +19,8 @@ pub(super) enum ReadLimit {
     Add,
     /// The servers need the limit, but cannot have it.
     Blocked(Obstacle),
+    /// The variable is on, perhaps from a run before the servers had ACLs.
+    DropsTokens,
 }
 
 impl ReadLimit {
@@ -38,14 +42,23 @@ impl ReadLimit {
             Setting::Unset => obstacle
                 .or(may_drop_tokens(servers, options).then_some(Obstacle::UnpersistedTokens))
                 .map_or(Self::Add, Self::Blocked),
-            Setting::Is(true) => obstacle.map_or(Self::Unchanged, Self::Blocked),
-            Setting::Is(false) | Setting::Unknown => Self::Unchanged,
+            Setting::Is(true) if let Some(obstacle) = obstacle => Self::Blocked(obstacle),
+            Setting::Is(true) if agent.has_all_config && drops_tokens(&agent.config) => {
+                Self::DropsTokens
+            }
+            Setting::Is(_) | Setting::Unknown => Self::Unchanged,
         }
     }
 
     pub(super) fn warning(self, servers: &Servers) -> Option<String> {
-        let Self::Blocked(obstacle) = self else {
-            return None;
+        let obstacle = match self {
+            Self::Unchanged | Self::Add => return None,
+            Self::Blocked(obstacle) => obstacle,
+            Self::DropsTokens => {
+                let obstacle = Obstacle::UnpersistedTokens;
+                let (cause, way_out) = (obstacle.cause(), obstacle.way_out());
+                return Some(format!("{READ_LIMIT_VAR} is on, but {cause}: {way_out}"));
+            }
         };
         let way_out = match obstacle {
             Obstacle::NotSupervised if servers.generates_init_container() => {

@@ -158,6 +158,16 @@ fn users_choice_stays() {
 }
 
 #[test]
+fn acls_that_are_added_later_get_a_warning_unless_tokens_persist() {
+    for (flags, count) in [(&[ACLS][..], 1), (&[ACLS, PERSISTENCE], 0)] {
+        let mut set = with_flags(flags);
+        set["spec"]["template"]["spec"]["containers"][0]["env"] =
+            json!([{"name": VARIABLE, "value": "true"}]);
+        assert_eq!(warnings(&set.to_string()).len(), count, "{flags:?}");
+    }
+}
+
+#[test]
 fn service_of_unready_servers_is_named_only_with_the_limit() {
     for (value, publishes, is_named) in [
         ("true", true, true),
