@@ -14,12 +14,13 @@ mod this_server;
 
 pub use adopt::adopt;
 
-use crate::lifecycle::cluster::marker::new_id;
+use crate::lifecycle::cluster::marker::{self, new_id};
 use crate::lifecycle::cluster::peers_json;
 use crate::lifecycle::cluster::record::{
     read_marker, read_volume, record, record_from_marker, update_volume,
 };
 use crate::lifecycle::context::Context;
+use crate::lifecycle::kubernetes::if_allowed;
 use crate::volume::RecoverySpace;
 use convene_consul::raft_files::DAMAGED_LOG_PROBLEM;
 use convene_report::{Failure, Reason};
@@ -65,6 +66,11 @@ pub async fn recover(
         return Ok(false);
     }
     for warning in fencing::outside_warnings(&context.config, &facts.others) {
+        print(warning);
+    }
+    if facts.this_server.is_running
+        && let Some(warning) = fencing::forbidden_marker_warning(context).await
+    {
         print(warning);
     }
     if let Some(warning) = RecoverySpace::of(&context.data)
@@ -152,17 +158,20 @@ async fn become_only_voter(
     snapshot: LogSnapshot<'_>,
     print: impl Fn(String),
 ) -> Result<(), Failure> {
-    if !this_server.is_running {
+    let marker = if this_server.is_running {
+        // Updating the cluster marker declares the peers' data stale, which must not happen before
+        // this agent has restarted. So only read the marker, if that is allowed, and leave the
+        // update to the next start.
+        if let Some(marker) = if_allowed(marker::read(context).await)?.flatten() {
+            let marker = MarkerStatus::Present(marker);
+            record_from_marker(context, marker, |ledger| ledger.confirm_cluster_id()).await?;
+        }
+        MarkerStatus::Unused
+    } else {
         // The API may have been unavailable for the first check.
         fencing::check(context).await?;
-    }
-    let mut marker = record(context, |ledger| ledger.confirm_cluster_id()).await?;
-    // Updating the cluster marker declares the peers' data stale, which must not happen before this
-    // agent has restarted. If it is still running, skip the marker and leave the update to the next
-    // start.
-    if this_server.is_running {
-        marker = MarkerStatus::Unused;
-    }
+        record(context, |ledger| ledger.confirm_cluster_id()).await?
+    };
     // A repetition takes a new ID too, because only that fences the servers that ran in between.
     let cluster_id = new_id();
     let record_recovery = record_from_marker(context, marker, |ledger| {

@@ -4,6 +4,7 @@
 //! Pod that mounts the same PVC at another path would look like a server without a marker.
 
 use super::others::is_own_pod;
+use crate::lifecycle::cluster::marker;
 use crate::lifecycle::context::Context;
 use crate::settings::Config;
 use convene_consul::config::command::is_data_dir_in_use;
@@ -13,6 +14,8 @@ use convene_pod::{Agent, DataVolumes, agent_container, pvc_for_directory};
 use convene_report::{Failure, Reason};
 use convene_rules::recover::facts::OtherServer;
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
+
+const IDENTITY_FIX: &str = "Check POD_NAME and use the servers' ServiceAccount";
 
 /// Fails if the servers mount this volume at another path. Returns a warning if the StatefulSet is
 /// missing or forbidden. Other API errors are left to the code that reads the marker.
@@ -26,8 +29,15 @@ pub async fn check(context: &Context) -> Result<Option<String>, Failure> {
     }
     let spec = match context.stateful_set().await {
         Ok(Some(stateful_set)) => stateful_set.spec.unwrap_or_default(),
-        Ok(None) => return Ok(Some(warning("its StatefulSet does not exist"))),
-        Err(error) if error.is_forbidden() => return Ok(Some(warning(&error.to_string()))),
+        Ok(None) => {
+            return Ok(Some(warning(
+                "its StatefulSet does not exist",
+                IDENTITY_FIX,
+            )));
+        }
+        Err(error) if error.is_forbidden() => {
+            return Ok(Some(warning(&error.to_string(), IDENTITY_FIX)));
+        }
         Err(_) => return Ok(None),
     };
     let mounts = templated_mounts(&spec);
@@ -47,6 +57,15 @@ pub async fn check(context: &Context) -> Result<Option<String>, Failure> {
     Err(Failure::new(Reason::DataDirUnusable, message))
 }
 
+/// Returns a warning if the Role allows reading the StatefulSet, but not the cluster marker.
+/// [`check`] covers a forbidden StatefulSet.
+pub async fn forbidden_marker_warning(context: &Context) -> Option<String> {
+    let error = marker::read(context).await.err()?;
+    let fix = "Give the Role the rules for ConfigMaps in docs/reference/permissions.md";
+    (error.is_forbidden() && context.stateful_set().await.is_ok())
+        .then(|| warning(&error.to_string(), fix))
+}
+
 /// Returns a warning for each lost voter that is not known to be a Pod of this StatefulSet, and so
 /// does not read its cluster marker.
 pub fn outside_warnings(config: &Config, others: &[OtherServer]) -> Vec<String> {
@@ -61,11 +80,11 @@ pub fn outside_warnings(config: &Config, others: &[OtherServer]) -> Vec<String> 
         .collect()
 }
 
-fn warning(why: &str) -> String {
+fn warning(why: &str, fix: &str) -> String {
     format!(
         "NotFenced: this server cannot update the cluster marker ({why}), so the other servers \
-         can still start with their old data and elect a second leader. Check POD_NAME and use \
-         the servers' ServiceAccount, or empty the other volumes before their servers start"
+         can still start with their old data and elect a second leader. {fix}, or empty the \
+         other volumes before their servers start"
     )
 }
 

@@ -1,6 +1,9 @@
 //! Tests a recovery in a Pod that is not set up like the servers.
 
-use super::{BOTH_PEERS_STOPPED, MARKER, three_stopped_servers, write_state};
+use super::{
+    BOTH_PEERS_STOPPED, MARKER, leaderless, serve_with_two_voters, three_stopped_servers,
+    write_state,
+};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use support::deadline::BoundedOutput;
@@ -127,6 +130,33 @@ fn warns_only_if_it_cannot_use_the_marker_that_the_server_had() {
     assert!(warns());
     set_claim(&server, Value::Null);
     assert!(!warns());
+}
+
+#[test]
+fn only_a_running_server_recovers_despite_a_forbidden_marker() {
+    for (is_running, status, is_recovered, warnings) in [
+        (true, None, true, 0),
+        (true, Some(403), true, 1),
+        (true, Some(500), false, 0),
+        (false, Some(403), false, 0),
+    ] {
+        let (kubernetes, [server, other, _]) = three_stopped_servers();
+        if is_running {
+            serve_with_two_voters(&server, &other, leaderless(&server, 9));
+        }
+        if let Some(status) = status {
+            kubernetes.fail("GET", "configmaps", status);
+        }
+        let mut command = server.convene(["recover", "--yes", BOTH_PEERS_STOPPED]);
+        let output = command.bounded_output().unwrap();
+        let printed = String::from_utf8_lossy(&output.stdout);
+        let actual = (
+            output.status.success(),
+            server.data.join("raft/peers.json").exists(),
+            printed.matches("NotFenced").count(),
+        );
+        assert_eq!(actual, (is_recovered, is_recovered, warnings), "{output:?}");
+    }
 }
 
 #[test]
