@@ -10,6 +10,7 @@ use support::kubernetes::Kubernetes;
 use support::mock_agent::healthy;
 use support::rpc::serve_peer;
 use support::server::{LocalServer, new_ip};
+use support::stateful_set::installed;
 use support::subcommands::init;
 
 pub const SELECTOR: &str = "--discover=k8s:app=consul";
@@ -111,6 +112,20 @@ fn servers_that_start_together_wait_for_each_others_addresses() {
         join_list(&mut server, &[SELECTOR, "--expect=3"]),
         json!([serf(others[0]), serf(others[1]), PROVIDER])
     );
+}
+
+/// Cluster DNS keeps repeating the answer from before the other Pods existed.
+#[test]
+fn first_pod_does_not_wait_for_empty_pods_that_dns_lacks() {
+    let (_kubernetes, [mut first, second, _]) = installed("30s");
+    serve_peer(second.ip, json!({"/v1/status/peers": []}));
+    let nameserver = serve_names(&[("all.test", &[first.ip])]);
+    first.set("CONVENE_NAMESERVER", &nameserver.to_string());
+    assert_eq!(
+        join_list(&mut first, &["--discover=dns:all.test", "--expect=3"]),
+        json!(["all.test"])
+    );
+    assert_eq!(first.count("PeerUnknown"), 0);
 }
 
 #[test]

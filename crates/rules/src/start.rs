@@ -54,7 +54,7 @@ mod vote;
 
 use crate::cluster::ledger::VolumeRecord;
 use crate::cluster::marker::MarkerStatus;
-use crate::discovery::{Discovery, PeerStatus};
+use crate::discovery::{Discovery, Peer, PeerStatus};
 use crate::volume::{PersistedState, STATE};
 use clap::ValueEnum;
 use convene_consul::quorum::bootstrap_expect;
@@ -140,6 +140,9 @@ pub struct StartFacts<'a> {
     /// The UIDs of peers' deleted PVCs, which the marker may not reflect yet.
     pub deleted_claims: BTreeSet<String>,
     pub discovery: Discovery,
+    /// The StatefulSet's other Pods, if `--discover` has replaced that source and this server
+    /// [waits for its peers](waits_for_peers_of_new_cluster). They are only counted, never joined.
+    pub siblings: Discovery,
     /// The time since discovery started.
     pub waited: Duration,
 }
@@ -291,6 +294,12 @@ pub fn starts_regardless_of_peers(facts: &StartFacts<'_>) -> bool {
     facts.state().is_some_and(|state| state.in_cluster)
         && !facts.volume.has_peers_json
         && decide(facts) == Decision::Start(Rule::Data.start())
+}
+
+/// Whether this server waits to find out whether a cluster exists, and has no evidence of one.
+pub fn waits_for_peers_of_new_cluster(facts: &StartFacts<'_>) -> bool {
+    !facts.discovery.has_cluster()
+        && matches!(decide(facts), Decision::Wait(blocker) if blocker.reason == Reason::PeerUnknown)
 }
 
 /// Whether a flag makes the agent form a cluster alone, although this start is meant to join one.
@@ -701,6 +710,8 @@ fn with_data(facts: &StartFacts<'_>, peer_has_cluster: bool) -> StartPlan {
 /// and request its vote.
 ///
 /// The servers of a new cluster wait only until most of them have reported that they are empty.
+/// Cluster DNS caches the first Pod's answer, which lacks the others, so the
+/// [`StartFacts::siblings`] count too. They must not if any of them has data.
 fn wait_for_starting_servers(facts: &StartFacts<'_>) -> Option<Decision> {
     let is_in_pod = facts.identity.namespace.is_some();
     if !is_in_pod {
@@ -710,11 +721,16 @@ fn wait_for_starting_servers(facts: &StartFacts<'_>) -> Option<Decision> {
     let starting_peer = peers
         .iter()
         .find(|peer| peer.status == PeerStatus::Starting);
-    let are_most_empty = facts
-        .discovery
-        .completes_majority(facts.expect.servers()? as usize, |peer| {
-            matches!(peer.status, PeerStatus::Empty | PeerStatus::Uninitialized)
-        });
+    let size = facts.expect.servers()? as usize;
+    let is_empty =
+        |peer: &Peer| matches!(peer.status, PeerStatus::Empty | PeerStatus::Uninitialized);
+    let siblings = &facts.siblings;
+    let has_sibling_with_data = siblings
+        .peers
+        .iter()
+        .any(|peer| peer.responds() && !is_empty(peer));
+    let are_most_empty = facts.discovery.completes_majority(size, is_empty)
+        || !has_sibling_with_data && siblings.completes_majority(size, is_empty);
     let problem = match starting_peer {
         Some(peer) if facts.waited < STARTING_PEER_TIMEOUT => {
             format!("{} is starting with data", peer.name)

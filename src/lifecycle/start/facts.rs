@@ -14,7 +14,9 @@ use convene_consul::raft_files::Leftovers;
 use convene_report::Failure;
 use convene_rules::cluster::marker::{Marker, MarkerStatus};
 use convene_rules::discovery::{Discovery, Peer, PeerStatus};
-use convene_rules::start::{Expect, StartFacts, starts_regardless_of_peers};
+use convene_rules::start::{
+    Expect, StartFacts, starts_regardless_of_peers, waits_for_peers_of_new_cluster,
+};
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -82,6 +84,7 @@ pub(super) async fn observe<'a>(
         marker,
         deleted_claims: BTreeSet::new(),
         discovery: Discovery::default(),
+        siblings: Discovery::default(),
         waited: Duration::ZERO,
     };
     let mut discovery = find_servers(context, &facts, start_time).await;
@@ -102,7 +105,7 @@ pub(super) async fn observe<'a>(
     if facts.marker == MarkerStatus::Unused && !facts.volume.has_data {
         add_node_names(context, &mut discovery).await;
     }
-    Ok(StartFacts {
+    let mut facts = StartFacts {
         expect: Expect::new(
             config.expect(),
             config.ordinal(),
@@ -112,7 +115,28 @@ pub(super) async fn observe<'a>(
         discovery,
         waited: start_time.elapsed(),
         ..facts
-    })
+    };
+    if waits_for_peers_of_new_cluster(&facts) {
+        facts.siblings = find_siblings(context, &facts.own_addresses).await;
+    }
+    Ok(facts)
+}
+
+/// Queries the StatefulSet's other Pods, unless discovery has already done so. Needs a Role,
+/// because DNS would cache their absence.
+async fn find_siblings(context: &Context, own_ips: &BTreeSet<IpAddr>) -> Discovery {
+    if context.config.sources().contains(&Source::StatefulSet)
+        || !matches!(context.stateful_set().await, Ok(Some(_)))
+    {
+        return Discovery::default();
+    }
+    let search = Search {
+        sources: &[Source::StatefulSet],
+        ..Search::new(context)
+    };
+    search
+        .discover_with_timeout(own_ips, QUICK_DISCOVERY_TIMEOUT)
+        .await
 }
 
 /// Fails a start that could mistake a volume with a snapshot for an empty one.

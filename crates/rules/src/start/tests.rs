@@ -135,6 +135,7 @@ struct StartScenario {
     expect: Expect,
     user_expect: Option<u32>,
     peers: Vec<Peer>,
+    siblings: Vec<Peer>,
     failures: Vec<String>,
     namespace: Option<&'static str>,
     /// The time since discovery started, in seconds.
@@ -160,6 +161,7 @@ impl Default for StartScenario {
             expect: Expect::Servers(3),
             user_expect: None,
             peers: vec![podless_peer(0), podless_peer(1)],
+            siblings: Vec::new(),
             failures: Vec::new(),
             namespace: Some("default"),
             waited: 0,
@@ -219,6 +221,10 @@ impl StartScenario {
             peer_on_old_claim: self.peer_on_old_claim.map(str::to_owned),
             marker: self.marker,
             discovery,
+            siblings: Discovery {
+                peers: self.siblings,
+                ..Discovery::default()
+            },
             waited: Duration::from_secs(self.waited),
         })
     }
@@ -1329,4 +1335,29 @@ fn last_server_count_comes_only_from_the_servers_own_volume() {
         };
         assert_eq!(last_server_count(&state, identity), expected, "{owner}");
     }
+}
+
+#[test]
+fn undiscovered_pods_end_the_wait_only_if_most_are_empty_and_none_has_data() {
+    let with_siblings = |siblings: [Peer; 2]| StartScenario {
+        peers: Vec::new(),
+        siblings: siblings.into(),
+        ..StartScenario::default()
+    };
+    let empty = || peer(0, PeerStatus::Empty);
+    with_siblings([empty(), podless_peer(1)]).starts(Rule::Bootstrap, Some(3));
+    for siblings in [
+        [podless_peer(0), peer(1, PeerStatus::Unknown(String::new()))],
+        [empty(), peer(1, PeerStatus::Starting)],
+        [empty(), in_cluster(1, None, &[0, 1, 2])],
+    ] {
+        with_siblings(siblings).waits(Reason::PeerUnknown);
+    }
+    // A Pod that discovery has found too counts only once.
+    StartScenario {
+        peers: vec![empty()],
+        expect: Expect::Servers(5),
+        ..with_siblings([empty(), podless_peer(1)])
+    }
+    .waits(Reason::PeerUnknown);
 }

@@ -55,6 +55,7 @@ pub fn start_facts<'a>(
         overridden_node_id: None,
         deleted_claims: [].into(),
         discovery,
+        siblings: Discovery::default(),
         waited: Duration::ZERO,
     }
 }
