@@ -11,7 +11,7 @@ use convene_consul::rpc::connect;
 use convene_consul::{AgentClient, Error};
 use convene_report::Reason;
 use convene_rules::discovery::{Discovery, PeerStatus};
-use convene_rules::monitor::rejoin::{lists_one_server, why_not_to_join};
+use convene_rules::monitor::rejoin::{Skip, lists_one_server, why_not_to_join};
 use futures_util::future::join_all;
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -58,14 +58,21 @@ pub async fn exclude_other_clusters(context: &Context, discovery: &mut Discovery
     };
     for peer in &mut discovery.peers {
         if let Some(why) = why_not_to_join(&own_peers, peer) {
-            warn!(
-                reason = %Reason::JoinSkipped,
-                "not joining {}, which {why}. It could replace this server's data. If it started \
-                 with -bootstrap on an empty volume, remove that flag and empty the volume again",
-                peer.name
-            );
-            peer.status = PeerStatus::Foreign(why);
+            log_skipped_join(&peer.name, &why);
+            peer.status = PeerStatus::Foreign(why.to_string());
         }
+    }
+}
+
+/// Advises emptying the peer's volume only if its node ID proves that it is another server.
+fn log_skipped_join(peer: &str, why: &Skip) {
+    match why {
+        Skip::NotElected => info!(peer, "waiting to join {peer}, which {why}"),
+        Skip::UnlistedId(_) => warn!(
+            reason = %Reason::JoinSkipped,
+            "not joining {peer}, which {why}. It could replace this server's data. If it started \
+             with -bootstrap on an empty volume, remove that flag and empty the volume again"
+        ),
     }
 }
 

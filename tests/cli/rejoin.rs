@@ -1,7 +1,7 @@
 //! Tests which peers a server finds and joins: at its start if the StatefulSet is unreadable, and
 //! while it has no leader.
 
-use super::recover::{recovered, serve_leader, three_stopped_servers, write_snapshot};
+use super::recover::{leaderless, recovered, serve_leader, three_stopped_servers, write_snapshot};
 use serde_json::{Value, json};
 use std::fs;
 use std::net::SocketAddr;
@@ -169,4 +169,21 @@ fn only_a_client_searches_its_way_into_a_foreign_single_server() {
         assert_eq!(joined.iter().any(|it| *it != empty), is_joined, "{role}");
         assert_eq!(server.logged("JoinSkipped").is_none(), is_joined, "{role}");
     }
+}
+
+/// That server may be the last voter of this cluster, with the only current volume.
+#[test]
+fn join_of_an_unelected_single_server_is_deferred_without_a_warning() {
+    let (_kubernetes, [mut first, second, third]) = three_stopped_servers();
+    serve_peer(second.ip, leaderless(&second, 9));
+    serve_peer(third.ip, json!({"/v1/status/peers": []}));
+    let joins = serve_leaderless_agent(&mut first, Value::Null);
+    let command = agent(&first);
+    first.fake_agent(RUN_UNTIL_SIGTERM).run(&[], &command);
+    // The second search shows that the first one is complete.
+    for _ in 0..2 {
+        let joined = first.until("a join", || joins.try_recv().ok());
+        assert_eq!(joined, serf(&third));
+    }
+    assert_eq!(first.count("JoinSkipped"), 0);
 }

@@ -13,29 +13,52 @@
 
 use crate::discovery::Peer;
 use convene_consul::RaftPeer;
+use std::fmt;
 
 /// Whether a peer may be a cluster of its own, so that [`why_not_to_join`] needs to be consulted.
 pub fn lists_one_server(peer: &Peer) -> bool {
     peer.view().is_some_and(|view| view.raft_peers.len() == 1)
 }
 
-/// Returns why a server with the Raft configuration `own_peers` must not join `peer`, as a phrase
-/// that follows the peer's name. `own_peers` is empty if it is unknown.
-pub fn why_not_to_join(own_peers: &[RaftPeer], peer: &Peer) -> Option<String> {
+/// Why a peer that lists only one server is not joined. Displays as a phrase that follows the
+/// peer's name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Skip {
+    /// Consul reveals the node ID only after the election, which a sole voter wins in seconds. The
+    /// peer may well have the cluster's latest data.
+    NotElected,
+    /// The peer has this node ID, which is not in this server's Raft configuration.
+    UnlistedId(String),
+}
+
+impl fmt::Display for Skip {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NotElected => {
+                f.write_str("is the only server of its cluster, and has not elected itself yet")
+            }
+            Self::UnlistedId(id) => write!(
+                f,
+                "has a cluster of one server, whose node ID {id} is not in this server's Raft \
+                 configuration"
+            ),
+        }
+    }
+}
+
+/// Returns why a server with the Raft configuration `own_peers` must not join `peer`. `own_peers`
+/// is empty if it is unknown.
+pub fn why_not_to_join(own_peers: &[RaftPeer], peer: &Peer) -> Option<Skip> {
     if own_peers.is_empty() || !lists_one_server(peer) {
         return None;
     }
     let view = peer.view()?;
+    let lists_itself = view.raft_peers.iter().all(|it| peer.is_at(it.ip()));
     match view.servers() {
-        [only] if own_peers.iter().all(|own| own.id != only.id) => Some(format!(
-            "has a cluster of one server, whose node ID {} is not in this server's Raft \
-             configuration",
-            only.id
-        )),
-        // Consul reveals the node ID only after the election, which a sole voter wins in seconds.
-        [] if view.leader.is_none() && view.raft_peers.iter().all(|it| peer.is_at(it.ip())) => {
-            Some("is the only server of its cluster, and has not elected itself yet".to_owned())
+        [only] if own_peers.iter().all(|own| own.id != only.id) => {
+            Some(Skip::UnlistedId(only.id.clone()))
         }
+        [] if lists_itself && view.leader.is_none() => Some(Skip::NotElected),
         _ => None,
     }
 }
