@@ -15,10 +15,13 @@ use convene_rules::monitor::rejoin::{Skip, lists_one_server, why_not_to_join};
 use futures_util::future::join_all;
 use std::io::ErrorKind;
 use std::time::Duration;
+use tokio::time::timeout;
 use tracing::{debug, info, warn};
 
 /// The timeout for peers to respond, chosen to fit in Kubernetes' default probe timeout of 1 s.
 const PEER_TIMEOUT: Duration = Duration::from_millis(500);
+/// An agent that has had no contact with a peer since its start blocks even a stale read.
+const TOKEN_TEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs discovery once, joins the servers that are running, and returns the discovery result.
 pub async fn join_running_servers(context: &Context) -> Discovery {
@@ -57,10 +60,22 @@ pub async fn exclude_other_clusters(context: &Context, discovery: &mut Discovery
         Err(_) => context.state().raft_peers.unwrap_or_default(),
     };
     for peer in &mut discovery.peers {
-        if let Some(why) = why_not_to_join(&own_peers, peer) {
+        if let Some(why) = why_not_to_join(&own_peers, peer)
+            && (why != Skip::UnknownToken || knows_token(&context.consul).await)
+        {
             log_skipped_join(&peer.name, &why);
             peer.status = PeerStatus::Foreign(why.to_string());
         }
+    }
+}
+
+/// Whether the agent's own data has convene's ACL token. `/v1/agent/self` cannot show that, because
+/// it also accepts an agent recovery token, which no peer knows.
+async fn knows_token(agent: &AgentClient) -> bool {
+    match timeout(TOKEN_TEST_TIMEOUT, agent.stale_raft_configuration()).await {
+        Ok(Ok(_)) => true,
+        Ok(Err(error)) => error.lacks_permission(),
+        Err(_) => false,
     }
 }
 
@@ -72,6 +87,11 @@ fn log_skipped_join(peer: &str, why: &Skip) {
             reason = %Reason::JoinSkipped,
             "not joining {peer}, which {why}. It could replace this server's data. If it started \
              with -bootstrap on an empty volume, remove that flag and empty the volume again"
+        ),
+        Skip::UnknownToken => warn!(
+            reason = %Reason::JoinSkipped,
+            "not joining {peer}, which {why}. It could replace this server's data. If this \
+             persists, see docs/recovery.md#two-clusters"
         ),
     }
 }

@@ -264,6 +264,11 @@ impl Connection {
         Ok(self)
     }
 
+    /// Whether requests carry an ACL token, which takes verified TLS.
+    pub fn has_token(&self) -> bool {
+        self.token.is_some()
+    }
+
     /// Returns the leader's address, or `None` if the server reports no leader.
     pub async fn leader(&mut self) -> Result<Option<SocketAddr>, Error> {
         let Leader(leader) = self.call("Status.Leader", &Arguments::default()).await?;

@@ -74,6 +74,8 @@ pub struct PeerView {
     /// The Raft peers with their voter status, node IDs and names. `None` if the token may not read
     /// them, or if the server has had no contact with a peer since it started.
     pub servers: Option<Vec<RaftServer>>,
+    /// Whether the server was sent convene's ACL token, and responded that it does not exist.
+    pub is_token_unknown: bool,
     /// The term and index of the server's last log entry.
     pub last_log: Option<LogPosition>,
 }

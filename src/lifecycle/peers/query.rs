@@ -73,10 +73,13 @@ async fn query_agent(context: &DisklessContext, address: SocketAddr) -> Result<P
         }
     }
     let stats = connection.stats().await.unwrap_or_default();
-    let mut servers = match leader {
-        None if stats.has_had_no_contact() => None,
-        _ => connection.raft_configuration().await.ok(),
-    };
+    let (mut servers, mut is_token_unknown) = (None, false);
+    if leader.is_some() || !stats.has_had_no_contact() {
+        match connection.raft_configuration().await {
+            Ok(configuration) => servers = Some(configuration),
+            Err(error) => is_token_unknown = connection.has_token() && error.is_unknown_token(),
+        }
+    }
     // A server without data relies on the peers' names only while there is no leader, so correct
     // the names only in that case.
     if let (None, Some(servers)) = (leader, &mut servers) {
@@ -86,6 +89,7 @@ async fn query_agent(context: &DisklessContext, address: SocketAddr) -> Result<P
         leader,
         raft_peers,
         servers,
+        is_token_unknown,
         last_log: stats.last_log_position(),
     }))
 }

@@ -2,10 +2,15 @@
 
 use convene_network::certificate::REISSUE_COMMAND;
 use nix::sys::signal::Signal;
+use serde_json::json;
+use std::net::SocketAddr;
 use std::process::Command;
+use std::sync::mpsc::channel;
 use support::command::{consul_binary, run};
+use support::fake_agent::{RUN_UNTIL_SIGTERM, agent_with, fake, write_file};
+use support::http::serve;
 use support::local_cluster::{retry_joins, start_plain, start_with, three_servers, until_voters};
-use support::server::LocalServer;
+use support::server::{LocalServer, new_ip};
 use support::subcommands::init;
 use tempfile::TempDir;
 
@@ -236,4 +241,48 @@ fn waits_with_version_1_report_the_tls_error() {
         start.contains(ERROR) && !start.contains("NetworkPolicy"),
         "{start}"
     );
+}
+
+/// The peer is real, because only verified TLS carries the token. The own agent is a mock.
+#[test]
+#[ignore = "needs consul, openssl"]
+fn sole_server_is_not_joined_if_only_the_own_agent_knows_the_token() {
+    let files = TlsFiles::issue(P256, P256, "");
+    let tls = files.flag("verify_server_hostname");
+    let acls = r#"-hcl=acl { enabled = true, default_policy = "deny" }"#;
+    let mut seed = LocalServer::new("seed");
+    seed.run_plain(&consul_binary(), &["-server", "-bootstrap", &tls, acls]);
+    seed.until_leader();
+    for (own_response, is_joined) in [
+        ((200, json!({"Servers": []})), false),
+        ((403, json!("Permission denied")), false),
+        ((403, json!("ACL not found")), true),
+    ] {
+        let mut server = fake(RUN_UNTIL_SIGTERM);
+        let peer = json!({"id": "old", "address": format!("{}:8300", new_ip()), "voter": true});
+        let state = json!({"raft_peers": [peer]});
+        write_file(&server, "convene/state.json", state.to_string());
+        write_file(&server, "raft/raft.db", "data");
+        let (address, (sender, joins)) = (SocketAddr::new(server.ip, 8500), channel());
+        serve(address, move |request| {
+            if request.path.starts_with("/v1/agent/join/") {
+                let _ = sender.send(());
+            }
+            Some(match &*request.path {
+                "/v1/operator/raft/configuration" => own_response.clone(),
+                _ => (200, json!("")),
+            })
+        });
+        server
+            .set("CONSUL_HTTP_ADDR", &address.to_string())
+            .set("CONSUL_HTTP_TOKEN", "5f2f7a3e-1e0b-4c1c-9d53-0b9f5d1c7a11");
+        let discover = format!("--discover=static:{}", seed.ip);
+        server.run(&[&discover], &agent_with(&server, &[&tls, acls]));
+        let has_joined = server.until("a search", || {
+            let is_skipped = server.logged("JoinSkipped").is_some();
+            let has_joined = joins.try_recv().is_ok();
+            (has_joined || is_skipped).then_some(has_joined)
+        });
+        assert_eq!(has_joined, is_joined);
+    }
 }

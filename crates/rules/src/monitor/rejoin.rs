@@ -9,7 +9,15 @@
 //! - for a client, or a server that is not in a cluster;
 //! - if this server lists the peer's node ID, as it does after a recovery on that peer;
 //! - if the peer lists several servers, which may have replaced all those that this server lists;
-//! - if this server's Raft configuration is unknown, or if ACLs hide the peer's.
+//! - if this server's Raft configuration is unknown.
+//!
+//! ACLs hide the peer's node ID. The only evidence then is that the peer does not know a token that
+//! this server's own agent accepts. That must not count:
+//!
+//! - if the peer denies a permission, or was sent no token, as without verified TLS;
+//! - if this server lists the peer's address, because a restarted server knows no token until it
+//!   has replayed its log;
+//! - if the own agent does not know the token either, as with an agent recovery token.
 
 use crate::discovery::Peer;
 use convene_consul::RaftPeer;
@@ -29,6 +37,9 @@ pub enum Skip {
     NotElected,
     /// The peer has this node ID, which is not in this server's Raft configuration.
     UnlistedId(String),
+    /// The peer does not know convene's ACL token. The caller must confirm that this server's own
+    /// agent does.
+    UnknownToken,
 }
 
 impl fmt::Display for Skip {
@@ -42,6 +53,9 @@ impl fmt::Display for Skip {
                 "has a cluster of one server, whose node ID {id} is not in this server's Raft \
                  configuration"
             ),
+            Self::UnknownToken => f.write_str(
+                "has a cluster of one server that does not know this server's ACL token",
+            ),
         }
     }
 }
@@ -54,11 +68,15 @@ pub fn why_not_to_join(own_peers: &[RaftPeer], peer: &Peer) -> Option<Skip> {
     }
     let view = peer.view()?;
     let lists_itself = view.raft_peers.iter().all(|it| peer.is_at(it.ip()));
+    let is_address_listed = own_peers.iter().any(|own| peer.is_at(own.address.ip()));
     match view.servers() {
         [only] if own_peers.iter().all(|own| own.id != only.id) => {
             Some(Skip::UnlistedId(only.id.clone()))
         }
         [] if lists_itself && view.leader.is_none() => Some(Skip::NotElected),
+        [] if lists_itself && view.is_token_unknown && !is_address_listed => {
+            Some(Skip::UnknownToken)
+        }
         _ => None,
     }
 }
@@ -90,7 +108,7 @@ mod tests {
                 leader: leader.map(at),
                 raft_peers: listed.iter().copied().map(at).collect(),
                 servers: reveals_ids.then(|| listed.iter().copied().map(voter).collect()),
-                last_log: None,
+                ..PeerView::default()
             };
             let peer = Peer {
                 status: PeerStatus::InCluster(view),
@@ -98,6 +116,33 @@ mod tests {
             };
             let own: Vec<_> = own.iter().copied().map(raft_peer).collect();
             assert_eq!(why_not_to_join(&own, &peer).is_none(), is_joined, "{case}");
+        }
+    }
+
+    #[test]
+    fn unknown_token_counts_only_for_a_sole_leader_at_an_unlisted_address() {
+        // The peer is server 9.
+        #[rustfmt::skip]
+        let cases: [(_, &[u8], &[u8], _, _); 5] = [
+            ("it has bootstrapped alone", &[0, 1, 2], &[9], true, Some(Skip::UnknownToken)),
+            ("it denies the permission", &[0, 1, 2], &[9], false, None),
+            ("this server lists its address", &[0, 1, 9], &[9], true, None),
+            ("it lists several servers", &[0, 1, 2], &[8, 9], true, None),
+            ("it has left, and lists the last voter", &[0, 1, 2], &[0], true, None),
+        ];
+        for (case, own, listed, is_token_unknown, expected) in cases {
+            let view = PeerView {
+                leader: listed.last().copied().map(at),
+                raft_peers: listed.iter().copied().map(at).collect(),
+                is_token_unknown,
+                ..PeerView::default()
+            };
+            let peer = Peer {
+                status: PeerStatus::InCluster(view),
+                ..Peer::at(at(9).ip())
+            };
+            let own: Vec<_> = own.iter().copied().map(raft_peer).collect();
+            assert_eq!(why_not_to_join(&own, &peer), expected, "{case}");
         }
     }
 }

@@ -65,6 +65,7 @@ fn in_cluster(number: u8, leader: Option<u8>, listed: &[u8]) -> Peer {
                     .collect(),
             ),
             raft_peers,
+            is_token_unknown: false,
             last_log: Some((1, 9)),
         }),
     )

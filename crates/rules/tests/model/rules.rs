@@ -74,6 +74,7 @@ pub fn status(leader: Option<usize>, raft: &Raft) -> PeerStatus {
         leader: leader.map(socket),
         raft_peers: peers.iter().map(raft::ConfigPeer::socket).collect(),
         servers: Some(peers.iter().map(listed).collect()),
+        is_token_unknown: false,
         last_log: known_position(raft.last_log_position()),
     })
 }

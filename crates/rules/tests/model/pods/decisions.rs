@@ -163,6 +163,7 @@ impl PodWorld {
             leader: agent.leader.map(|at| socket(self.pods[at].address)),
             raft_peers: raft.peers().iter().map(RaftPeer::socket).collect(),
             servers: reports_servers.then(|| raft.peers().iter().map(listed).collect()),
+            is_token_unknown: false,
             last_log: known_position(raft.last_log_position()),
         }
     }
