@@ -49,6 +49,10 @@ impl Resolved {
         let config = &mut this.config;
         config.container = Container::Init;
         config.overrides = command.flags.clone();
+        let agent_paths = container.map(Agent::config_paths).unwrap_or_default();
+        if command.selects_bolt_db_after_rendered_config(&agent_paths) {
+            config.overrides.put(LOG_STORE, "boltdb".into());
+        }
         let Some(container) = container else {
             return this;
         };

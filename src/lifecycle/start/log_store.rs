@@ -5,6 +5,7 @@
 //! The server would lose all writes since its last snapshot, and still count as a server with data.
 
 use crate::lifecycle::context::Context;
+use crate::volume::RENDERED_CONFIG;
 use convene_consul::raft_files::StoreKind;
 use convene_report::{Failure, Reason};
 
@@ -13,7 +14,7 @@ const HOW_TO_SWITCH: &str = "To switch to BoltDB, replace one server's disk at a
 
 /// Whether convene must select the WAL. It does not if the volume has `raft.db` or no log, or if
 /// the user has selected the WAL. Config that convene cannot read is no reason to risk the log.
-/// Fails if a flag that convene cannot override selects BoltDB.
+/// Fails if a flag or a later file, which convene cannot override, selects BoltDB.
 ///
 /// Call this after any archiving, so that an emptied volume gets the user's choice.
 pub(super) async fn must_select_wal(context: &Context) -> Result<bool, Failure> {
@@ -23,10 +24,10 @@ pub(super) async fn must_select_wal(context: &Context) -> Result<bool, Failure> 
     }
     if config.overrides().selects_bolt_db() {
         let message = format!(
-            "an agent flag sets raft_logstore.backend to boltdb, so Consul would ignore the Raft \
-             log in raft/wal, and lose the writes since its last snapshot. Remove that flag from \
-             the commands of both containers, or move the setting to a config file, which convene \
-             can override. {HOW_TO_SWITCH}"
+            "an agent flag, or a config file that comes after {RENDERED_CONFIG}, sets \
+             raft_logstore.backend to boltdb, so Consul would ignore the Raft log in raft/wal, and \
+             lose the writes since its last snapshot. Remove that setting from both containers, \
+             or keep it in a config file, and load {RENDERED_CONFIG} last. {HOW_TO_SWITCH}"
         );
         return Err(Failure::new(Reason::SettingOverridden, message));
     }

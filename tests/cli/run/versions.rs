@@ -87,6 +87,50 @@ fn init_fails_if_a_flag_would_make_consul_ignore_the_wal() {
 }
 
 #[test]
+fn init_fails_if_a_later_file_would_make_consul_ignore_the_wal() {
+    // The order of the config flags in the init container and in the agent's container.
+    for (init_order, agent_order, files, code) in [
+        ("rendered bolt", "", &WAL[..], 64),
+        ("rendered directory", "", &WAL, 64),
+        ("bolt rendered directory", "", &WAL, 64),
+        ("rendered bolt other", "", &WAL, 64),
+        ("bolt", "rendered bolt", &WAL, 64),
+        ("bolt rendered", "rendered bolt", &WAL, 64),
+        ("rendered bolt", "bolt rendered", &WAL, 0),
+        ("bolt rendered other", "", &WAL, 0),
+        ("rendered bolt rendered", "", &WAL, 0),
+        ("rendered bolt wal", "", &WAL, 0),
+        ("rendered bolt", "", &[BOLT], 0),
+        ("rendered bolt", "", &[], 0),
+    ] {
+        let (kubernetes, mut server) = single_server();
+        let select_wal = SELECT_BOLT.replace("boltdb", "wal");
+        write_file(&server, "bolt.hcl", SELECT_BOLT);
+        write_file(&server, "config/bolt.hcl", SELECT_BOLT);
+        write_file(&server, "wal.hcl", select_wal);
+        write_file(&server, "other.hcl", "disable_update_check = true");
+        let command_with = |order: &str| {
+            let data = server.data.display();
+            let flags = order.split_whitespace().map(|name| match name {
+                "rendered" => format!("-config-file={data}/convene/agent.json"),
+                "directory" => format!("-config-dir={data}/config"),
+                _ => format!("-config-file={data}/{name}.hcl"),
+            });
+            Vec::from_iter(agent(&server).into_iter().chain(flags))
+        };
+        let container = json!({"name": "consul", "command": command_with(agent_order)});
+        let pod = json!({"spec": {"containers": [container]}});
+        kubernetes.apply("pods/consul-server-0", pod);
+        for file in files {
+            write_file(&server, file, "log");
+        }
+        let command = command_with(init_order);
+        let actual = init(&mut server, &[], &command);
+        assert_eq!(actual, code, "{init_order}; {agent_order}; {files:?}");
+    }
+}
+
+#[test]
 fn init_fails_if_it_cannot_write_the_config_that_keeps_the_wal() {
     let mut server = fake("");
     let command = agent(&server);

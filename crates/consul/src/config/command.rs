@@ -43,6 +43,11 @@ pub struct AgentCommand {
     pub flags: AgentConfig,
     /// The files and directories from which `config` was read.
     pub files: Vec<PathBuf>,
+    /// The paths of the `-config-file` and `-config-dir` flags, in the order of precedence, lowest
+    /// first.
+    pub config_paths: Vec<PathBuf>,
+    /// The last of `config_paths` that selects BoltDB.
+    pub bolt_db_path: Option<PathBuf>,
     /// The file [`RENDERED_CONFIG`] that the command loads, if any.
     pub rendered_config: Option<PathBuf>,
     /// Whether the config files are unchanged since the agent started. Always false for a command
@@ -221,6 +226,7 @@ impl AgentCommand {
             .filter(|flag| matches!(flag.name.as_str(), "config-file" | "config-dir"))
         {
             let path = absolute_path(Path::new(&flag.value), self.directory.as_deref());
+            self.config_paths.extend(path.clone());
             // The read limit is temporary, so it is neither a setting nor a config change.
             if path
                 .as_ref()
@@ -316,7 +322,7 @@ impl AgentCommand {
         self.files.extend_from_slice(&files);
         for mut file in files {
             if let Some((_, content)) = pending_file.filter(|(pending, _)| *pending == file) {
-                self.merge(LOCAL_CONFIG, content.as_bytes(), Format::Json);
+                self.merge_file(path, LOCAL_CONFIG, content.as_bytes(), Format::Json);
                 continue;
             }
             if file == path && !file.try_exists()? {
@@ -335,7 +341,9 @@ impl AgentCommand {
                 Some(_) if !fs::metadata(&file)?.is_file() => {
                     return Err(io::Error::other("not a regular file"));
                 }
-                Some(format) => self.merge(&file.display().to_string(), &fs::read(&file)?, format),
+                Some(format) => {
+                    self.merge_file(path, &file.display().to_string(), &fs::read(&file)?, format)
+                }
                 None if path.is_dir() => {}
                 None => {
                     return Err(io::Error::other(
@@ -345,6 +353,18 @@ impl AgentCommand {
             }
         }
         Ok(())
+    }
+
+    /// Like [`Self::merge`], for a file that the flag with this `path` loads.
+    fn merge_file(&mut self, path: &Path, name: &str, content: &[u8], format: Format) {
+        self.merge(name, content, format);
+        let mut file = AgentConfig::default();
+        if self.config.selects_bolt_db()
+            && file.merge(content, format).is_ok()
+            && file.selects_bolt_db()
+        {
+            self.bolt_db_path = Some(path.to_owned());
+        }
     }
 
     /// Merges `content` into the config. Records a failure as a read error about `source_name`.

@@ -4,6 +4,7 @@
 //! and their own volume mounts, so the two can diverge.
 
 use super::{AgentCommand, RENDERED_CONFIG};
+use crate::config::absolute_path;
 use convene_report::{Failure, Reason};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -32,6 +33,28 @@ impl AgentCommand {
         let content = fs::read(expected_file).ok()?;
         let is_copy = |file: &PathBuf| fs::read(file).is_ok_and(|other| other == content);
         (!self.files.iter().any(is_copy)).then(|| config_not_loaded(data_dir))
+    }
+
+    /// Whether a config file selects BoltDB, and the agent loads it after the rendered config.
+    /// `agent_paths` are the config paths of the agent's own container. Their order applies if they
+    /// include the rendered config, and otherwise that of this command does.
+    ///
+    /// False if neither shows the order, or if this command cannot read that file.
+    pub fn selects_bolt_db_after_rendered_config(&self, agent_paths: &[PathBuf]) -> bool {
+        let is_rendered = |path: &PathBuf| path.ends_with(RENDERED_CONFIG);
+        let Some(paths) = [agent_paths, &self.config_paths]
+            .into_iter()
+            .find(|paths| paths.iter().any(is_rendered))
+        else {
+            return false;
+        };
+        self.config.selects_bolt_db()
+            && paths
+                .iter()
+                .rev()
+                .take_while(|path| !is_rendered(path))
+                .filter_map(|path| absolute_path(path, self.directory.as_deref()))
+                .any(|path| self.bolt_db_path == Some(path))
     }
 }
 
