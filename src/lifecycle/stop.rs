@@ -364,6 +364,12 @@ impl<'a> Shutdown<'a> {
             info!(%reason, "{}: there is nothing to do", self.cause_text());
             return reason;
         }
+        // Usually this is an ordinary restart, so don't advise removing the Raft peer.
+        let may_miss_scale_down = self.cause == Cause::Unknown && self.leave_setting == Leave::Auto;
+        if may_miss_scale_down {
+            let advice = "this server keeps its vote, so if this was a scale-down, scale up again";
+            self.steps.push(advice.to_owned());
+        }
         let steps = if self.steps.is_empty() {
             "the agent stops".to_owned()
         } else {
@@ -371,7 +377,7 @@ impl<'a> Shutdown<'a> {
         };
         let message = format!("{}: {steps}", self.cause_text());
         let took_ms = self.started.elapsed().as_millis() as u64;
-        let type_ = if result.is_err() || self.may_break_quorum {
+        let type_ = if result.is_err() || self.may_break_quorum || may_miss_scale_down {
             warn!(%reason, took_ms, "{message}");
             EventType::Warning
         } else {

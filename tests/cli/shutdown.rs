@@ -8,14 +8,16 @@ use serde_json::{Value, json};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::thread::sleep;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use support::fake_agent::write_file;
-use support::http::serve;
+use support::http::{MockRequest, serve};
 use support::kubernetes::Kubernetes;
 use support::mock_agent::{healthy, serve_agent};
 use support::rpc::serve_peer;
 use support::server::{LocalServer, new_ip};
 use support::stateful_set::{LOCK, api, scale};
+use support::wait::in_parallel;
 
 const NAME: &str = "consul-server-2";
 const SIBLINGS: [&str; 2] = ["consul-server-0", "consul-server-1"];
@@ -68,6 +70,18 @@ impl TerminatingLeader {
     fn advertise(&self, ip: IpAddr, is_service: bool) {
         let state = json!({"server": true, "advertise": ip, "outlives_pod": is_service});
         write_file(&self.server, "convene/state.json", state.to_string());
+    }
+
+    /// Makes the API server delay each response by the result of `delay`.
+    fn delay_api(&mut self, delay: impl Fn(&MockRequest) -> Duration + Send + Sync + 'static) {
+        let address = SocketAddr::new(new_ip(), 6443);
+        let slow = self
+            .kubernetes
+            .serve_with_handler(address, move |api, request| {
+                sleep(delay(request));
+                Some(api.handle(request))
+            });
+        self.server.in_kubernetes(&slow);
     }
 
     /// Starts the preStop hook, with a grace period longer than any test's timeout.
@@ -146,6 +160,39 @@ fn scale_down_is_recognized_after_a_long_throttle() {
     });
     pod.kubernetes.clear_failures();
     assert_eq!(pod.cause_and_plan(), ["ScaledDown", "Leave"]);
+}
+
+#[test]
+fn scale_down_is_recognized_after_a_read_has_timed_out() {
+    let mut pod = TerminatingLeader::new(&SIBLINGS, 9);
+    scale(&pod.kubernetes, 2);
+    let requests = AtomicUsize::new(0);
+    // After a timeout, other requests get only 300 ms.
+    pod.delay_api(move |_| match requests.fetch_add(1, SeqCst) {
+        0 => Duration::MAX,
+        _ => Duration::from_millis(400),
+    });
+    pod.start_hook();
+    assert_eq!(pod.cause_and_plan(), ["ScaledDown", "Leave"]);
+}
+
+#[test]
+fn restart_is_a_warning_only_if_it_may_have_missed_a_scale_down() {
+    let cases = [
+        (true, "auto", "WARN"),
+        (true, "never", "INFO"),
+        (false, "auto", "INFO"),
+    ];
+    in_parallel(cases, |(api_fails, leave, level)| {
+        let mut pod = TerminatingLeader::new(&SIBLINGS, 9);
+        if api_fails {
+            pod.kubernetes.fail("GET", "", 500);
+        }
+        pod.server.set("CONVENE_LEAVE", leave);
+        pod.start_hook();
+        let line = pod.server.until_logged("Restarting");
+        assert_eq!(line["level"], level, "{line}");
+    });
 }
 
 #[test]

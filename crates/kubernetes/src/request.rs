@@ -265,6 +265,13 @@ impl Kube {
         Err(error)
     }
 
+    /// Gives the next request to the API server its full timeout, even if the last one timed out.
+    pub fn restore_full_timeout(&self) {
+        if let Ok(mut timed_out_at) = self.timed_out_at.lock() {
+            timed_out_at.remove(API_SERVER);
+        }
+    }
+
     /// Returns the timeout for a request, and whether its target timed out recently. CLI commands
     /// always get the full timeout for the API server, since they may run over a slow link.
     fn timeout_for(&self, target: &str) -> (Duration, bool) {

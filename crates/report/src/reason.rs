@@ -61,7 +61,8 @@ reasons! {
     /// The server is a healthy voter.
     Ready => Success,
     /// The server is restarting while its peers keep running. This reason is logged as a warning if
-    /// convene timed out waiting for the peers to have quorum without this server.
+    /// convene timed out waiting for the peers to have quorum without this server, or could not
+    /// rule out a scale-down.
     Restarting => Success,
     /// The server left the cluster.
     Left => Success,

@@ -23,6 +23,10 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 pub async fn find_cause(context: &Context, started: Instant, grace_period: Duration) -> FoundCause {
     let mut retry = CauseRetry::new(grace_period);
     loop {
+        // With a shortened timeout, one slow response would turn a scale-down into a restart.
+        if let Ok(kube) = context.kube.client() {
+            kube.restore_full_timeout();
+        }
         let (pod, result) = match context.pod.read().await {
             Ok(PodStatus::Present(pod)) if pod::is_terminating(&pod) => {
                 let cause = cause_of_deletion(context, &pod).await;
