@@ -112,3 +112,25 @@ fn leave_first_confirms_only_a_committed_removal() {
         assert_eq!(remaining.has_recorded_removal(), is_committed);
     }
 }
+
+/// A write may take 13 s, which is longer than this grace period.
+#[test]
+fn leave_does_not_wait_for_a_slow_marker_until_the_grace_period_ends() {
+    let mut remaining = RemainingServer::new(true);
+    let address = SocketAddr::new(new_ip(), 6443);
+    let slow = remaining
+        .kubernetes
+        .serve_with_handler(address, |api, request| {
+            while request.method == "PUT" && request.path.contains("configmaps") {
+                std::thread::park();
+            }
+            Some(api.handle(request))
+        });
+    let server = &mut remaining.server;
+    server.in_kubernetes(&slow);
+    server.spawn(server.convene(["leave", "--leave=always", "--grace-period=12s"]));
+    server.until("the leave request", || {
+        remaining.has_requested_leave.load(SeqCst).then_some(())
+    });
+    assert_eq!(server.count("KubernetesUnavailable"), 1);
+}

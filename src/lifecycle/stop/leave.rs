@@ -19,7 +19,7 @@ use convene_rules::stop::cause::Cause;
 use convene_rules::stop::removal::{
     AgentPeers, LeaveStatus, Removal, RemovalObservation, RemovalStep,
 };
-use convene_rules::stop::timing::{QUICK_TIMEOUT, REPORT_TIMEOUT};
+use convene_rules::stop::timing::{LEAVE_RESERVE, QUICK_TIMEOUT, REPORT_TIMEOUT};
 use convene_rules::stop::{KeepVoteReason, NextLeader};
 use convene_rules::view::ServerAddrs;
 use futures_util::future::join_all;
@@ -30,6 +30,9 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::info;
+
+/// The time for updating the cluster marker before a leave if the grace period has none to spare.
+const MIN_RECORD_TIME: Duration = Duration::from_millis(500);
 
 impl Shutdown<'_> {
     /// Fails if no agent is running, or if the responding agent belongs to another server.
@@ -61,12 +64,7 @@ impl Shutdown<'_> {
         if let Some(agent_self) = agent_self {
             check_agent_is_local(agent_self, Some(&self.state))?;
         }
-        // Mark this server's data as possibly stale. A failure to record that is harmless, because
-        // the result of the leave is recorded afterwards.
-        if let Ok(marker) = record(self.context, |ledger| ledger.leave()).await {
-            // No peer may remain to confirm the removals of other servers.
-            let _ = confirm_removals(self.context, &self.local.agent, marker).await;
-        }
+        self.record_intent_to_leave().await;
 
         if self.cause == Cause::ConveneRemoved {
             self.preserve_known_peers();
@@ -96,6 +94,29 @@ impl Shutdown<'_> {
             LeaveStatus::Interrupted => {
                 Err(leave_failure("its agent exited in the middle of the leave"))
             }
+        }
+    }
+
+    /// Marks this server's data as possibly stale, unless that would take the time reserved for the
+    /// leave. A failure is harmless, because the result of the leave is recorded afterwards.
+    async fn record_intent_to_leave(&self) {
+        let recording = async {
+            if let Ok(marker) = record(self.context, |ledger| ledger.leave()).await {
+                // No peer may remain to confirm the removals of other servers.
+                let _ = confirm_removals(self.context, &self.local.agent, marker).await;
+            }
+        };
+        let limit = self
+            .progress
+            .params()
+            .grace_period
+            .saturating_sub(LEAVE_RESERVE + self.started.elapsed())
+            .max(MIN_RECORD_TIME);
+        if timeout(limit, recording).await.is_err() {
+            info!(
+                reason = %Reason::KubernetesUnavailable,
+                "timed out updating the cluster marker; leaving anyway"
+            );
         }
     }
 
