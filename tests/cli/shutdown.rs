@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::mpsc::channel;
 use std::thread::sleep;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use support::fake_agent::write_file;
@@ -16,7 +17,7 @@ use support::kubernetes::Kubernetes;
 use support::mock_agent::{healthy, serve_agent};
 use support::rpc::serve_peer;
 use support::server::{LocalServer, new_ip};
-use support::stateful_set::{LOCK, api, scale};
+use support::stateful_set::{LOCK, MARKER, api, installed, scale};
 use support::wait::in_parallel;
 
 const NAME: &str = "consul-server-2";
@@ -312,4 +313,62 @@ fn denied_leadership_transfer_is_a_warning() {
     pod.server.set("CONSUL_HTTP_ADDR", &proxy.to_string());
     pod.start_hook();
     assert_eq!(pod.server.until_logged("TokenMissing")["level"], "WARN");
+}
+
+#[test]
+fn waiting_shutdown_removes_a_scaled_down_server_only_if_it_is_dead_and_that_is_recorded() {
+    #[rustfmt::skip]
+    let cases = [
+        ("a restart", true, false, true, true),
+        ("a leave", false, false, true, true),
+        ("the server is running", true, true, true, false),
+        ("the marker is not writable", true, false, false, false),
+    ];
+    in_parallel(
+        cases,
+        |(case, has_service, is_running, is_writable, is_removed)| {
+            let (kubernetes, [other, mut server]) = installed("1h");
+            let scaled_down = new_ip();
+            let peers = [
+                (SIBLINGS[0], other.ip),
+                (SIBLINGS[1], server.ip),
+                (NAME, scaled_down),
+            ];
+            let mut responses = responses(&server, &peers);
+            responses["/v1/status/leader"] = json!(format!("{}:8300", other.ip));
+            responses["Status.RaftStats"] = json!({"LastTerm": 1, "LastIndex": 9});
+            for (_, ip) in &peers[..2 + usize::from(is_running)] {
+                serve_peer(*ip, responses.clone());
+            }
+            let (address, (sender, requests)) = (SocketAddr::new(server.ip, 8500), channel());
+            serve(address, move |request| {
+                let _ = sender.send(request.path.clone());
+                Some((200, responses[&request.path].clone()))
+            });
+            let node_ids = format!("{NAME}={NAME}");
+            kubernetes.apply(
+                MARKER,
+                json!({"data": {"formed": "true", "node_ids": node_ids}}),
+            );
+            if !is_writable {
+                kubernetes.fail("PUT", "configmaps", 403);
+            }
+            let state =
+                json!({"server": true, "advertise": server.ip, "outlives_pod": has_service});
+            write_file(&server, "convene/state.json", state.to_string());
+            kubernetes.terminate(&server.name);
+            server.set("CONSUL_HTTP_ADDR", &address.to_string());
+            server.spawn(server.convene(["leave"]));
+
+            let force_leave = format!("/v1/agent/force-leave/{NAME}");
+            let has_removed = || requests.try_iter().any(|path| path == force_leave);
+            if is_removed {
+                server.until(case, || has_removed().then_some(()));
+            } else {
+                // The first attempt is due before the first notice.
+                server.until_logged("ShutdownDelayed");
+                assert!(!has_removed(), "{case}");
+            }
+        },
+    );
 }

@@ -35,7 +35,7 @@
 //! | The cluster [cannot commit](stall) even with this server. | Skip all the waits below. |
 //! | This server is the leader, and its per-Pod Service has a new address. | Transfer leadership first. |
 //! | Several per-Pod Services have new addresses, including this one, so no majority is reachable. | Stop after 2 s. No server can become ready until the others have restarted too. |
-//! | A scaled-down server needs this server's vote to leave. | Wait for up to half of the grace period, or for 5 s if convene cannot determine whether such a server exists. |
+//! | A scaled-down server needs this server's vote to leave. | Wait for up to half of the grace period, or for 5 s if convene cannot determine whether such a server exists. Meanwhile, remove such a server if it is not running. |
 //! | Another server holds the restart lock. | Wait, and take the lock over after half of the grace period. Continue without it after 10 s without a leader, or when the Kubernetes API keeps failing. |
 //! | There are at least three voters, and the others are not a caught-up majority. | Wait. A blocked leader still counts as a leader, but not toward that majority. |
 //! | A lagging voter broke that majority, and recovered less than 3 s ago. | Keep waiting. |
@@ -57,7 +57,7 @@
 //! | | This server does not hold the restart lock. | Request it as above, until 15 s remain. |
 //! | * | Another server still holds the restart lock after that. | Cancel the leave. |
 //! | | The whole StatefulSet is shutting down, and so are the external voters. | Keep the vote. |
-//! | | The remaining voters would have no quorum. | Wait. Eventually keep the vote, and report a failure. |
+//! | | The remaining voters would have no quorum. | Wait, and remove scaled-down servers that are not running. Eventually keep the vote, and report a failure. |
 //! | | Another server has joined but is not a voter yet, or a voter has just lagged. | Wait while there is time. |
 //! | | This server is still the leader, and does not hold the lock. | Let the others leave first. |
 //! | | Otherwise. | Leave. |

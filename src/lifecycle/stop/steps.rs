@@ -17,14 +17,20 @@ use convene_rules::stop::timing::QUICK_TIMEOUT;
 use convene_rules::stop::wait::WaitNotices;
 use convene_rules::stop::{NextLeader, ShutdownStep, Verdict};
 use convene_rules::view::ServerAddrs;
+use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{info, warn};
+
+/// The delay before each attempt to remove scaled-down servers during a wait. A running one may
+/// first transfer leadership, and briefly looks dead because it reports no leader.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(3);
 
 impl Shutdown<'_> {
     /// Runs steps until the rules reach a verdict.
     pub(super) async fn run_rules(&mut self) -> Verdict {
         let mut decisions = DecisionLog::new("shutdown");
         let mut notices = WaitNotices::default();
+        let mut next_cleanup = self.started.elapsed() + CLEANUP_INTERVAL;
         loop {
             let observed = self.observe().await;
             let now = self.started.elapsed();
@@ -32,6 +38,14 @@ impl Shutdown<'_> {
             decisions.record(|| explain::shutdown(&self.progress, step));
             if let Some(notice) = notices.update(&self.progress, step, now) {
                 self.report_wait(notice);
+            }
+            // In the init container form, no other process removes a dead peer for minutes.
+            if now >= next_cleanup
+                && let Some(deadline) = self.progress.cleanup_deadline(step)
+            {
+                let cleanup = remove_scaled_down_peers(self.context, &self.local.agent);
+                let _ = timeout_at(self.started + deadline, cleanup).await;
+                next_cleanup = self.started.elapsed() + CLEANUP_INTERVAL;
             }
             match step {
                 ShutdownStep::Wait(_) | ShutdownStep::WaitForOthersToLeave => {

@@ -91,6 +91,26 @@ impl ShutdownProgress {
         }
     }
 
+    /// If a scaled-down server that is not running may be what `step` waits for, returns when that
+    /// wait ends. Until then, this server may try to remove such servers. `None` for any other
+    /// step, and without a leader, which a removal needs.
+    pub fn cleanup_deadline(&self, step: ShutdownStep) -> Option<Duration> {
+        self.observed.cluster.leader_status.leader()?;
+        match (step, self.params.mode) {
+            (ShutdownStep::Wait(WaitReason::OtherLeave), ShutdownMode::Restart)
+                if self.observed.pending_leave == PendingLeave::InProgress =>
+            {
+                Some(self.lock_deadline().min(self.params.grace_period / 2))
+            }
+            (ShutdownStep::Wait(WaitReason::Quorum), ShutdownMode::Leave)
+                if self.params.is_expected_back && !self.must_leave_now() =>
+            {
+                Some(self.lock_deadline())
+            }
+            _ => None,
+        }
+    }
+
     /// Whether to wait because a Service may still route requests to this Pod.
     fn is_draining(&self) -> bool {
         self.params.is_in_pod && self.now < ENDPOINT_REMOVAL_DELAY && !self.must_leave_now()

@@ -129,3 +129,31 @@ fn ordinary_shutdown_has_no_notice() {
         }
     }
 }
+
+#[test]
+fn dead_peers_are_removed_only_during_a_wait_that_they_can_cause() {
+    let short_restart = ShutdownParams {
+        grace_period: Duration::from_secs(8),
+        ..restart()
+    };
+    let cases: [(_, &[_], _); 8] = [
+        (restart(), &[PENDING_LEAVE], Some(20)),
+        (short_restart, &[PENDING_LEAVE], Some(3)),
+        (leave_in_pod(), &[ONE_IS_DOWN], Some(15)),
+        // The Kubernetes API does not respond.
+        (restart(), &[], None),
+        (restart(), &[PENDING_LEAVE, NO_LEADER], None),
+        (restart(), &[NO_PENDING_LEAVE, ONE_IS_DOWN], None),
+        (leave_in_pod(), &[], None),
+        (leave_in_pod(), &[IS_FIRST_ORDINAL, PENDING_LEAVE], None),
+    ];
+    for (number, (params, changes, expected)) in cases.into_iter().enumerate() {
+        let changes: Vec<_> = changes.iter().map(|change| (0, *change)).collect();
+        let mut deadlines = Vec::new();
+        simulate_with(params, LockResult::Taken, &changes, |progress, step, _| {
+            deadlines.extend(progress.cleanup_deadline(step).map(|it| it.as_secs()));
+        });
+        deadlines.dedup();
+        assert_eq!(deadlines, Vec::from_iter(expected), "case {number}");
+    }
+}
