@@ -57,6 +57,7 @@ pub struct Config {
     ordinal: Option<Ordinal>,
     pod_ips: Vec<IpAddr>,
     dual_stack_ipv6: Option<IpAddr>,
+    listens_only_on_ipv6: bool,
     advertise: Advertise,
     /// Whether `bind_addr` is a template that only Consul can evaluate.
     has_unresolved_bind_addr: bool,

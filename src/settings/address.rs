@@ -30,10 +30,17 @@ impl Advertise {
 }
 
 impl Config {
-    /// Selects the IP family of an agent and its Service: IPv4, unless the Pod is IPv6-only. A
-    /// cluster thus keeps its family when Kubernetes becomes dual-stack.
+    /// Selects the IP family of an agent and its Service: IPv4, unless the Pod is IPv6-only or the
+    /// agent listens only on IPv6. A cluster thus keeps its family when Kubernetes becomes
+    /// dual-stack.
     pub fn uses_ipv6(&self) -> bool {
-        !self.pod_ips.is_empty() && self.pod_ips.iter().all(IpAddr::is_ipv6)
+        self.listens_only_on_ipv6
+            || !self.pod_ips.is_empty() && self.pod_ips.iter().all(IpAddr::is_ipv6)
+    }
+
+    /// Whether the agent binds one specific IPv6 address, and so can only gossip over IPv6.
+    pub fn listens_only_on_ipv6(&self) -> bool {
+        self.listens_only_on_ipv6
     }
 
     /// Whether the effective `bind_addr`, set by the user or by convene, is an IPv6 address.
@@ -120,6 +127,14 @@ pub(super) fn advertise(
         return Advertise::FromAgentConfig(configured_ip);
     }
     Advertise::Auto
+}
+
+/// See [`Config::listens_only_on_ipv6`]. False for a wildcard, which accepts both families, and if
+/// the user advertises an IPv4 address, which a proxy may serve.
+pub(super) fn listens_only_on_ipv6(agent: &AgentConfig, env: &Environment) -> bool {
+    let address = |key| parse_address(agent.text(key)?, env);
+    address("bind_addr").is_some_and(|ip| ip.is_ipv6() && !ip.is_unspecified())
+        && address("advertise_addr").is_none_or(|ip| ip.is_ipv6())
 }
 
 /// Moves the Pod IP that the agent's config names to the front. That one is advertised if there is

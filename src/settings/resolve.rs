@@ -1,7 +1,9 @@
 //! Derives the config from the flags, the agent's command and the [`Environment`], without I/O.
 
 use super::access::{agent_client, http_addr};
-use super::address::{advertise, bound_ips, configured_first, parse_address, pod_ips_from_env};
+use super::address::{
+    advertise, bound_ips, configured_first, listens_only_on_ipv6, parse_address, pod_ips_from_env,
+};
 use super::args::{DiscoveryArgs, StartArgs};
 use super::{Advertise, Config, Container, Environment, Role, data_dir_of};
 use convene_consul::AgentClient;
@@ -180,6 +182,7 @@ impl Resolved {
             expect: expected_servers(&agent),
             pod_ips,
             dual_stack_ipv6,
+            listens_only_on_ipv6: listens_only_on_ipv6(&agent, env),
             server_port: agent.port("ports.server").unwrap_or(SERVER_PORT),
             serf_port: agent.port("ports.serf_lan").unwrap_or(SERF_PORT),
             nameservers: args.nameserver.clone(),

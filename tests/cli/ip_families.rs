@@ -1,12 +1,14 @@
 //! Tests which IP family an agent uses.
 
+use super::join::SELECTOR;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
-use support::fake_agent::{agent, fake};
+use support::fake_agent::{agent, agent_with, fake, write_file};
 use support::kubernetes::Kubernetes;
 use support::server::new_ip;
 use support::stateful_set::single_server;
 use support::subcommands::init;
+use support::wait::in_parallel;
 
 #[test]
 fn ipv6_only_client_advertises_its_pod_ip() {
@@ -78,27 +80,66 @@ fn server_with_data_keeps_the_family_of_its_virtual_ips() {
 }
 
 #[test]
-fn dual_stack_server_advertises_its_service_or_else_the_address_that_it_binds() {
-    for (has_service, flags, is_ipv6) in [
-        (false, &["-bind=::1"][..], true),
-        (false, &["-bind=::"], false),
-        (false, &["-bind=::1", "-advertise=POD_IP"], false),
-        (true, &["-bind=::1"], false),
-    ] {
+fn dual_stack_server_advertises_the_family_that_it_binds() {
+    // A Service has the addresses of its Pod. `last` is the address at the last start, and
+    // whether the server was in a cluster with it.
+    #[rustfmt::skip]
+    let cases = [
+        ("", "-bind=::1", None, "::1"),
+        ("", "-bind=::", None, "V4"),
+        ("", "-bind=::1 -advertise=V4", None, "V4"),
+        ("V4", "-bind=::1", None, "::1"),
+        ("V4", "-bind=::1", Some(("V4", false)), "::1"),
+        ("V4", "-bind=::1", Some(("V4", true)), "V4"),
+        ("V4 ::1", "-bind=::1", Some(("::1", false)), "::1"),
+        ("V4 ::1", "-bind=::1", Some(("V4", true)), "V4"),
+        ("::1 V4", "-bind=::", None, "V4"),
+        ("::1 V4", "-bind=V4", None, "V4"),
+    ];
+    in_parallel(cases, |(service, flags, last, expected)| {
         let (kubernetes, mut server) = single_server();
-        if !has_service {
-            kubernetes.delete("services/consul-server-0");
-        }
         let ipv4 = server.ip.to_string();
+        let expand = |text: &str| text.replace("V4", &ipv4);
+        let ips = Vec::from_iter(service.split_whitespace().map(expand));
+        let change = json!({"spec": {"clusterIPs": ips}});
+        kubernetes.apply("services/consul-server-0", change);
+        if let Some((ip, in_cluster)) = last {
+            let state =
+                json!({"advertise": expand(ip), "outlives_pod": true, "in_cluster": in_cluster});
+            write_file(&server, "convene/state.json", state.to_string());
+            write_file(&server, "raft/raft.db", "data");
+        }
         server.set("POD_IPS", &format!("{ipv4},::1"));
         let mut command = agent(&server);
-        command.extend(flags.iter().map(|flag| flag.replace("POD_IP", &ipv4)));
+        command.extend(flags.split(' ').map(expand));
         assert_eq!(init(&mut server, &[], &command), 0);
-        let expected = if is_ipv6 { "::1" } else { &ipv4 };
         assert_eq!(
             server.rendered_config()["advertise_addr"],
-            expected,
-            "{flags:?}"
+            expand(expected),
+            "{service}; {flags}; {last:?}"
         );
+    });
+}
+
+#[test]
+fn agent_joins_the_ipv6_address_of_a_dual_stack_pod_only_if_it_binds_one() {
+    let ipv4 = new_ip();
+    let ipv6 = format!("::ffff:{}", new_ip());
+    for role in ["-server", "-server=false"] {
+        for (bind, expected) in [
+            ("-bind=::1", format!("[{ipv6}]:8301")),
+            ("-bind=::", format!("{ipv4}:8301")),
+        ] {
+            let (kubernetes, mut server) = single_server();
+            let status = json!({"podIPs": [{"ip": ipv4}, {"ip": ipv6}]});
+            kubernetes.apply("pods/other", json!({"status": status}));
+            write_file(&server, "raft/raft.db", "data");
+            write_file(&server, "convene/state.json", r#"{"in_cluster": true}"#);
+            server.set("POD_IP", "::1");
+            let command = agent_with(&server, &[role, bind]);
+            assert_eq!(init(&mut server, &[SELECTOR], &command), 0);
+            let joins = &server.rendered_config()["retry_join"];
+            assert_eq!(joins[0], expected, "{role} {bind}");
+        }
     }
 }

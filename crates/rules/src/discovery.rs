@@ -31,6 +31,8 @@ pub struct Peer {
     pub name: String,
     /// The IP addresses of the server's Pod or node, at which it was queried.
     pub addresses: BTreeSet<IpAddr>,
+    /// Whether to use the IPv6 address of a dual-stack Pod, for an agent that cannot use IPv4.
+    pub prefers_ipv6: bool,
     /// The addresses of the per-Pod Service.
     pub service: Vec<IpAddr>,
     /// The Serf port, if `retry_join`, `--discover` or the Pod's annotation sets one.
@@ -194,6 +196,7 @@ impl Peer {
         Self {
             name,
             addresses: addresses.into_iter().collect(),
+            prefers_ipv6: false,
             service: Vec::new(),
             serf_port: None,
             is_discovered: true,
@@ -240,7 +243,9 @@ impl Peer {
     /// The Pod IP, or else the Service address. The Pod IP is preferred because connecting to a
     /// Service whose rules kube-proxy has not installed yet can hang for 10 s.
     pub fn address(&self) -> Option<IpAddr> {
-        self.addresses.first().or(self.service.first()).copied()
+        let is_preferred = |ip: &&IpAddr| ip.is_ipv6() == self.prefers_ipv6;
+        let preferred = self.addresses.iter().find(is_preferred);
+        preferred.copied().or(self.all_addresses().next())
     }
 
     pub fn gossip_address(&self, serf_port: u16) -> Option<SocketAddr> {

@@ -97,6 +97,9 @@ pub(super) async fn find(search: Search<'_>, own_ips: &BTreeSet<IpAddr>) -> Disc
             merged.failures.push(format!("{source}: {failure}"));
         }
     }
+    for peer in &mut merged.peers {
+        peer.prefers_ipv6 = context.config.listens_only_on_ipv6();
+    }
     merged.failures.dedup();
     merged
 }

@@ -30,6 +30,7 @@ fn discovery_with(statuses: &[PeerStatus]) -> Discovery {
         name: format!("consul-{number}"),
         addresses: [IpAddr::from([127, 0, 0, number])].into(),
         service: Vec::new(),
+        prefers_ipv6: false,
         serf_port: None,
         is_discovered: true,
         node_name: None,

@@ -130,6 +130,7 @@ fn any_leader_or_discovery_failure_blocks_recovery() {
         name: "consul-server-3".to_owned(),
         addresses: BTreeSet::new(),
         service: Vec::new(),
+        prefers_ipv6: false,
         serf_port: None,
         is_discovered: true,
         node_name: None,

@@ -32,6 +32,7 @@ fn peer(number: u8, status: PeerStatus) -> Peer {
         name,
         addresses: BTreeSet::from([ip(number)]),
         service: Vec::new(),
+        prefers_ipv6: false,
         serf_port: None,
         is_discovered: true,
         node_name: None,

@@ -21,6 +21,7 @@ pub fn peer(name: String, address: usize, status: PeerStatus) -> Peer {
         name,
         addresses: [ip(address)].into(),
         service: Vec::new(),
+        prefers_ipv6: false,
         serf_port: None,
         is_discovered: true,
         node_name: None,
