@@ -134,10 +134,16 @@ impl From<Error> for Failure {
 impl From<&Error> for Failure {
     fn from(error: &Error) -> Self {
         let mut failure = Self::from_error(Reason::DataDirUnusable, error);
-        if error.cause.kind() == io::ErrorKind::PermissionDenied {
-            failure.message += "; run convene as the user that owns Consul's files, for example \
-                                with securityContext.runAsUser on the init container";
-        }
+        failure.message += match error.kind() {
+            io::ErrorKind::PermissionDenied => {
+                "; run convene as the user that owns Consul's files, for example with \
+                 securityContext.runAsUser on the init container"
+            }
+            io::ErrorKind::ReadOnlyFilesystem => {
+                "; unless the volume is mounted with readOnly, repair the volume and delete the Pod"
+            }
+            _ => "",
+        };
         failure
     }
 }

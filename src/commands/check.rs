@@ -208,7 +208,7 @@ async fn record_readiness(
             warn!(
                 reason = %Reason::VolumeNotWritable,
                 "could not record that the server is ready, or release the restart lock: {}",
-                error_chain(&error)
+                Failure::from(error)
             );
             return Ok(());
         }

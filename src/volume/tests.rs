@@ -185,16 +185,23 @@ fn data_directory_and_raft_directory_may_be_symlinks() {
 }
 
 #[test]
-fn only_a_permission_error_points_to_run_as_user() {
-    use std::io::ErrorKind::{PermissionDenied, StorageFull};
-    for (kind, expected) in [(PermissionDenied, true), (StorageFull, false)] {
+fn each_fix_follows_only_its_own_error() {
+    use std::io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem, StorageFull};
+    for kind in [PermissionDenied, ReadOnlyFilesystem, StorageFull] {
         let failure = Failure::from(Error {
             action: "read",
             path: "node-id".into(),
             cause: kind.into(),
         });
         assert_eq!(failure.reason, Reason::DataDirUnusable);
-        assert_eq!(failure.message.contains("runAsUser"), expected);
+        assert_eq!(
+            failure.message.contains("runAsUser"),
+            kind == PermissionDenied
+        );
+        assert_eq!(
+            failure.message.contains("readOnly"),
+            kind == ReadOnlyFilesystem
+        );
     }
 }
 

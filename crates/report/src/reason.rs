@@ -469,8 +469,9 @@ reasons! {
     /// empty volumes vote for the server that still has the data.
     RecoveryWouldCrash => NeedsOperator,
     /// The volume is full or read-only. To do: Free up space, or give the agent's user write
-    /// permission. A server with data starts anyway, unless `convene init` must replace the agent's
-    /// config, for example because the Pod has a new address.
+    /// permission. If the volume has turned read-only, repair it and delete the Pod. A server with
+    /// data starts anyway, unless `convene init` must replace the agent's config, for example
+    /// because the Pod has a new address.
     VolumeNotWritable => CannotWrite,
     /// convene's state file on the volume is damaged. Consul's data is unaffected. To do: If the
     /// server does not start, see [a damaged state file](../recovery.md#a-damaged-state-file).

@@ -18,7 +18,7 @@ use convene_kubernetes::pod::AUTO_REPAIR;
 use convene_kubernetes::{Error, pod};
 use convene_pod::values;
 use convene_report::metrics::METRICS;
-use convene_report::{Failure, Reason, error_chain};
+use convene_report::{Failure, Reason};
 use convene_rules::monitor::failover::{CONNECT_INTERVAL, Failover};
 use convene_rules::monitor::schedule::Task;
 use convene_rules::monitor::state::ApiResponse;
@@ -240,7 +240,7 @@ impl Monitor {
             Err(record::Error::Volume(error) | record::Error::Archive(error)) => warn!(
                 reason = %Reason::VolumeNotWritable,
                 "{summary}, but could not persist that: {}",
-                error_chain(&error)
+                Failure::from(error)
             ),
             Err(record::Error::Kubernetes(error)) => {
                 if self.context.may_log() {

@@ -4,7 +4,7 @@
 pub mod device;
 
 use crate::volume::DataDir;
-use convene_report::error_chain;
+use convene_report::Failure;
 use convene_rules::view::DiskView;
 use device::BlockDevice;
 use std::ops::Range;
@@ -29,7 +29,7 @@ struct FsyncHistory {
     pending_since: Option<Instant>,
     /// The start and end times of the recent fsyncs.
     completed: Vec<Range<Instant>>,
-    /// Why the last write or fsync failed.
+    /// Why the last write or fsync failed, with the fix if one is known.
     error: Option<String>,
     /// When the block device's write counter last changed. `None` if there is no counter.
     last_device_write: Option<Instant>,
@@ -58,7 +58,7 @@ impl DiskWatcher {
                         .completed
                         .retain(|fsync| fsync.end.elapsed() < DiskView::WINDOW);
                     history.completed.push(started..Instant::now());
-                    history.error = error.map(|error| error_chain(&error));
+                    history.error = error.map(|error| Failure::from(error).message);
                 });
             }
         });

@@ -13,7 +13,7 @@ use crate::lifecycle::peers::hints;
 use crate::settings::{Config, Container};
 use crate::volume::RENDERED_CONFIG;
 use convene_network::dns::Host;
-use convene_report::{Failure, Reason, error_chain};
+use convene_report::{Failure, Reason};
 use convene_rules::discovery::Discovery;
 use convene_rules::start::{Rule, StartPlan};
 use serde_json::{Map, Value, json};
@@ -98,7 +98,7 @@ fn write_file(context: &Context, rendered: &Value) -> Result<bool, Failure> {
         let message = format!(
             "{}. The agent cannot start without that file, or with the one from its last start; \
              {UNWRITABLE_VOLUME_FIX}",
-            error_chain(&error)
+            Failure::from(error)
         );
         return Err(Failure::new(Reason::VolumeNotWritable, message));
     }

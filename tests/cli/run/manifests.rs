@@ -216,6 +216,7 @@ fn read_only_volume_does_not_block_a_server_with_data() {
             &command,
         );
         assert_eq!(server.wait_for_exit(), code, "{}", server.output());
-        server.until_logged("VolumeNotWritable");
+        let line = server.until_logged("VolumeNotWritable");
+        assert!(line.to_string().contains("readOnly"), "{line}");
     }
 }
