@@ -1,6 +1,7 @@
 //! Tests `convene secrets` with a real Consul and a mock Kubernetes API.
 
 mod ca;
+mod policies;
 mod takeover;
 
 use serde_json::json;

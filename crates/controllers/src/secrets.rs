@@ -1,12 +1,13 @@
 //! The `convene secrets` controller. It creates the gossip key, TLS certificates and ACL tokens as
 //! Kubernetes Secrets, and then the matching policies and tokens in Consul.
 //!
-//! Each reconciliation creates whatever is missing. Existing objects are only updated in four
+//! Each reconciliation creates whatever is missing. Existing objects are only updated in five
 //! cases:
 //!
 //! - The server certificate that convene issued is renewed monthly.
 //! - The CA that convene created is replaced if its private key is lost.
 //! - A policy that convene created is updated when its file changes.
+//! - A token that convene created gets its policy back if it has no permissions left.
 //! - The copy of the management token in `consul-server-acl` is updated after the user rotates the
 //!   one in `consul-management-acl`.
 //!
@@ -39,7 +40,7 @@ use std::ffi::OsString;
 use std::fs::OpenOptions;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokens::Tokens;
 use tokio::time::sleep;
@@ -55,6 +56,8 @@ const MAX_TOKEN_ATTEMPTS: u32 = 60;
 const CA_FILE: &str = "ca.pem";
 const IDENTITY_FILE: &str = "client.pem";
 const TOKEN_FILE: &str = "management-token";
+/// A replacement CA and its key, until they are stored in their Secret.
+const PENDING_CA_FILE: &str = "pending-ca.pem";
 /// An empty file that is created once a reconciliation has succeeded. The startup probe checks it.
 const COMPLETE_FILE: &str = "complete";
 
@@ -183,7 +186,8 @@ impl SecretsController {
             }
             self.warn_deduplicated(Reason::SecretUnusable, problem);
         }
-        let ca_bundle = certificates::ensure(&self.objects, &names).await?;
+        let pending_ca_file = self.config.credentials_dir.join(PENDING_CA_FILE);
+        let ca_bundle = certificates::ensure(&self.objects, &names, &pending_ca_file).await?;
         let certificate = certificates::read(&self.objects).await?;
         if let Some(problem) =
             certificates::validation_error(&certificate, &ca_bundle, &server_hostname)
@@ -401,16 +405,8 @@ impl SecretsController {
         Ok(())
     }
 
-    /// Atomically writes a file that only the current user can read.
     fn write_file(&self, name: &str, text: &str) -> io::Result<()> {
-        let path = self.config.credentials_dir.join(name);
-        let temporary_path = path.with_extension("new");
-        // `create_new` never follows a symlink, but fails on a leftover of an interrupted write.
-        let _ = std::fs::remove_file(&temporary_path);
-        let mut options = OpenOptions::new();
-        let options = options.create_new(true).write(true).mode(0o600);
-        options.open(&temporary_path)?.write_all(text.as_bytes())?;
-        std::fs::rename(temporary_path, path)
+        write_private_file(&self.config.credentials_dir.join(name), text)
     }
 
     /// Logs `text`, unless it repeats the previous message.
@@ -428,6 +424,17 @@ impl SecretsController {
             self.last_message = text;
         }
     }
+}
+
+/// Atomically writes a file that only the current user can read.
+fn write_private_file(path: &Path, text: &str) -> io::Result<()> {
+    let temporary_path = path.with_extension("new");
+    // `create_new` never follows a symlink, but fails on a leftover of an interrupted write.
+    let _ = std::fs::remove_file(&temporary_path);
+    let mut options = OpenOptions::new();
+    let options = options.create_new(true).write(true).mode(0o600);
+    options.open(&temporary_path)?.write_all(text.as_bytes())?;
+    std::fs::rename(temporary_path, path)
 }
 
 impl Error {

@@ -6,7 +6,7 @@ use crate::credentials::{Secret, TokenSource};
 use crate::{Error, percent_encoded};
 use reqwest::Method;
 use reqwest::header::HeaderValue;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -45,10 +45,37 @@ pub enum AclBootstrap {
     ResetIndex(u64),
 }
 
+/// A token without its secret ID.
 #[derive(Deserialize)]
-struct AclToken {
+#[serde(rename_all = "PascalCase")]
+pub struct AclToken {
     #[serde(rename = "AccessorID")]
-    accessor_id: String,
+    pub accessor_id: String,
+    #[serde(default)]
+    pub description: String,
+    #[serde(default)]
+    local: bool,
+    policies: Option<Vec<IgnoredAny>>,
+    roles: Option<Vec<IgnoredAny>>,
+    service_identities: Option<Vec<IgnoredAny>>,
+    node_identities: Option<Vec<IgnoredAny>>,
+    templated_policies: Option<Vec<IgnoredAny>>,
+}
+
+impl AclToken {
+    /// Whether the token has any policy, role or identity. Consul omits deleted policies and roles.
+    pub fn has_grants(&self) -> bool {
+        [
+            &self.policies,
+            &self.roles,
+            &self.service_identities,
+            &self.node_identities,
+            &self.templated_policies,
+        ]
+        .into_iter()
+        .flatten()
+        .any(|grants| !grants.is_empty())
+    }
 }
 
 impl AgentClient {
@@ -61,11 +88,17 @@ impl AgentClient {
 
     /// Returns the accessor ID of `token`, or `None` if the token does not exist.
     pub async fn accessor_id(&self, token: &Secret) -> Result<Option<String>, Error> {
-        let result: Result<AclToken, Error> = self
+        let details = self.read_token(token).await?;
+        Ok(details.map(|details| details.accessor_id))
+    }
+
+    /// Looks up `token`, and returns `None` if it does not exist.
+    pub async fn read_token(&self, token: &Secret) -> Result<Option<AclToken>, Error> {
+        match self
             .call_as(Method::GET, "/v1/acl/token/self", token, None)
-            .await;
-        match result {
-            Ok(details) => Ok(Some(details.accessor_id)),
+            .await
+        {
+            Ok(details) => Ok(Some(details)),
             Err(error) if error.is_unknown_token() => Ok(None),
             Err(error) => Err(error),
         }
@@ -85,6 +118,24 @@ impl AgentClient {
         };
         let body = json!({"SecretID": token.0, "Policies": [policy], "Description": description});
         self.call_as::<AclToken>(Method::PUT, "/v1/acl/token", management_token, Some(body))
+            .await
+            .map(drop)
+    }
+
+    /// Replaces all policies, roles and identities of `token` with the policy named `policy`.
+    pub async fn set_token_policy(
+        &self,
+        management_token: &Secret,
+        token: &AclToken,
+        policy: &str,
+    ) -> Result<(), Error> {
+        let path = format!("/v1/acl/token/{}", percent_encoded(&token.accessor_id));
+        let body = json!({
+            "Policies": [{"Name": policy}],
+            "Description": token.description,
+            "Local": token.local,
+        });
+        self.call_as::<AclToken>(Method::PUT, &path, management_token, Some(body))
             .await
             .map(drop)
     }

@@ -83,6 +83,9 @@ fn description(file_stem: &str, rules: &str) -> String {
     format!("deploy/policies/{file_stem}.hcl, SHA-256 {hash}")
 }
 
+/// Creates a policy's token. Consul links tokens to a policy's ID, so if the policy was deleted and
+/// recreated, this also attaches it again. It never changes a token that convene did not create, as
+/// its description shows, or one that has any policy, role or identity left.
 async fn ensure_token(api: &AgentClient, tokens: &Tokens, file_stem: &str) -> Result<(), Error> {
     let secret = secret_name(file_stem);
     // A user-provided Secret may have no token. Skip it, because Consul would generate a random
@@ -96,7 +99,14 @@ async fn ensure_token(api: &AgentClient, tokens: &Tokens, file_stem: &str) -> Re
     else {
         return Ok(());
     };
-    if api.accessor_id(token).await?.is_some() {
+    let policy = format!("consul-{file_stem}");
+    let description = format!("Secret {secret}");
+    if let Some(existing) = api.read_token(token).await? {
+        if existing.description == description && !existing.has_grants() {
+            api.set_token_policy(&tokens.management, &existing, &policy)
+                .await?;
+            info!("attached the policy {policy} to the token from the Secret {secret}");
+        }
         return Ok(());
     }
     if !is_uuid(&token.0) {
@@ -107,14 +117,9 @@ async fn ensure_token(api: &AgentClient, tokens: &Tokens, file_stem: &str) -> Re
         );
         return Ok(());
     }
-    let grant = Grant::Policy(&format!("consul-{file_stem}"));
-    api.create_token(
-        &tokens.management,
-        token,
-        grant,
-        &format!("Secret {secret}"),
-    )
-    .await?;
+    let grant = Grant::Policy(&policy);
+    api.create_token(&tokens.management, token, grant, &description)
+        .await?;
     info!("created the token from the Secret {secret}");
     Ok(())
 }

@@ -1,10 +1,13 @@
 //! Reconciles the CA and the server certificate. Creates missing objects, and only renews a
 //! certificate that convene issued.
 
-use super::Error;
 use super::ca::{self, CertificateAuthority, CertificateWithKey, is_valid_for};
 use super::objects::{ObjectData, ObjectStore, StoredObject};
+use super::{Error, write_private_file};
 use convene_consul::config::AgentConfig;
+use rustls::pki_types::DnsName;
+use std::fs;
+use std::path::Path;
 use std::time::{Duration, SystemTime};
 use tracing::{info, warn};
 
@@ -28,7 +31,11 @@ const PER_POD_SERVICES: u32 = 5;
 
 /// Ensures that the servers have a valid certificate for `names`, and returns the CA bundle that
 /// clients must trust.
-pub async fn ensure(objects: &ObjectStore, names: &Hostnames) -> Result<String, Error> {
+pub async fn ensure(
+    objects: &ObjectStore,
+    names: &Hostnames,
+    pending_ca_file: &Path,
+) -> Result<String, Error> {
     let now = SystemTime::now();
     let server_secret = objects.secret(SERVER_SECRET).await?;
     let mut ca_config_map = objects.config_map(CA_CONFIG_MAP).await?;
@@ -50,8 +57,10 @@ pub async fn ensure(objects: &ObjectStore, names: &Hostnames) -> Result<String, 
     }
     let ca_pair = match objects.secret(CA_SECRET).await? {
         Some(secret) => certificate_in(&secret),
-        None => create_ca(objects, ca_config_map.as_mut(), now).await?,
+        None => create_ca(objects, ca_config_map.as_mut(), pending_ca_file, now).await?,
     };
+    // A CA that has been stored must not come back if the user deletes its Secret.
+    let _ = fs::remove_file(pending_ca_file);
     // Parse the key even if no renewal is due, so that a bad key is reported now, not in a month.
     let authority = CertificateAuthority::read(&ca_pair.certificate, &ca_pair.key)
         .map_err(|error| Error::Unusable(format!("the Secret {CA_SECRET} is unusable: {error}")))?;
@@ -71,6 +80,12 @@ pub async fn ensure(objects: &ObjectStore, names: &Hostnames) -> Result<String, 
     });
     if is_fresh {
         return Ok(ca_bundle);
+    }
+    if let Some(name) = names.required.iter().find(|name| !is_verifiable(name)) {
+        return Err(Error::Unusable(format!(
+            "no server certificate can be issued for {name}, which is not a valid DNS name. \
+             Change Consul's datacenter or domain"
+        )));
     }
     let mut new_pair = authority.sign(&names.all, now)?;
     if !is_valid_for(&new_pair.certificate, &ca_bundle, &names.required, now) {
@@ -145,35 +160,72 @@ pub fn validation_error(
 async fn create_ca(
     objects: &ObjectStore,
     ca_config_map: Option<&mut StoredObject>,
+    pending_ca_file: &Path,
     now: SystemTime,
 ) -> Result<CertificateWithKey, Error> {
-    let new = ca::create(now)?;
-    if let Some(map) = ca_config_map {
-        if !map.is_managed {
-            return Err(Error::Unusable(format!(
-                "the ConfigMap {CA_CONFIG_MAP} exists, but the CA's private key is missing, so no \
-                 server certificate can be issued. Create the Secret from the CA's files: kubectl \
-                 create secret tls {CA_SECRET} --cert=FILE --key=FILE"
-            )));
-        }
-        let old = map
-            .data
-            .get(CA_BUNDLE_KEY)
-            .map_or("", |text| text.trim_end());
-        let ca_bundle = format!("{old}\n{}", new.certificate)
-            .trim_start()
-            .to_owned();
-        let data = ObjectData::from([(CA_BUNDLE_KEY.to_owned(), ca_bundle)]);
-        objects.update_config_map(CA_CONFIG_MAP, map, &data).await?;
-        map.data = data;
-        warn!(
-            reason = %Reason::AuthorityReplaced,
-            "the CA's private key was lost, so a new CA was created. Redistribute the ConfigMap \
-             {CA_CONFIG_MAP} to applications and to clients in other namespaces"
-        );
+    if ca_config_map.as_ref().is_some_and(|map| !map.is_managed) {
+        return Err(Error::Unusable(format!(
+            "the ConfigMap {CA_CONFIG_MAP} exists, but the CA's private key is missing, so no \
+             server certificate can be issued. Create the Secret from the CA's files: kubectl \
+             create secret tls {CA_SECRET} --cert=FILE --key=FILE"
+        )));
     }
+    let new = match ca_config_map {
+        Some(map) => {
+            let new = pending_ca(pending_ca_file, now)?;
+            add_to_bundle(objects, map, &new.certificate).await?;
+            new
+        }
+        None => ca::create(now)?,
+    };
     objects.create_secret(CA_SECRET, &secret_data(&new)).await?;
     Ok(new)
+}
+
+/// Returns the CA that an earlier attempt could not store in its Secret, or else creates one and
+/// saves it in `file`. Otherwise every retry would add another CA to the bundle. The file survives
+/// a container restart, which follows if a quota or an admission policy forbids the Secret.
+fn pending_ca(file: &Path, now: SystemTime) -> Result<CertificateWithKey, Error> {
+    // PEM has no blank lines, so one can separate the certificate from the key.
+    if let Ok(text) = fs::read_to_string(file)
+        && let Some((certificate, key)) = text.split_once("\n\n")
+    {
+        return Ok(CertificateWithKey {
+            certificate: format!("{certificate}\n"),
+            key: key.to_owned(),
+        });
+    }
+    let new = ca::create(now)?;
+    write_private_file(file, &format!("{}\n{}", new.certificate, new.key))?;
+    Ok(new)
+}
+
+/// Appends a replacement CA to the bundle, unless an earlier attempt already has.
+async fn add_to_bundle(
+    objects: &ObjectStore,
+    map: &mut StoredObject,
+    certificate: &str,
+) -> Result<(), Error> {
+    let old = map.text(CA_BUNDLE_KEY).unwrap_or_default();
+    if old.contains(certificate.trim_end()) {
+        return Ok(());
+    }
+    let ca_bundle = format!("{old}\n{certificate}").trim_start().to_owned();
+    let data = ObjectData::from([(CA_BUNDLE_KEY.to_owned(), ca_bundle)]);
+    objects.update_config_map(CA_CONFIG_MAP, map, &data).await?;
+    map.data = data;
+    warn!(
+        reason = %Reason::AuthorityReplaced,
+        "the CA's private key was lost, so a new CA was created. Redistribute the ConfigMap \
+         {CA_CONFIG_MAP} to applications and to clients in other namespaces"
+    );
+    Ok(())
+}
+
+/// Whether rustls can verify a certificate for `name`. It cannot if the last label is a number, as
+/// in `consul.1234`.
+fn is_verifiable(name: &str) -> bool {
+    DnsName::try_from(name).is_ok()
 }
 
 fn certificate_in(secret: &StoredObject) -> CertificateWithKey {
@@ -193,12 +245,12 @@ fn secret_data(pair: &CertificateWithKey) -> ObjectData {
 
 /// The hostnames (subject alternative names) of the server certificate.
 pub struct Hostnames {
-    /// `server.DATACENTER.DOMAIN`, which servers verify on each other, followed by the names of the
-    /// `consul` Service. A certificate that lacks any of them is reissued.
+    /// `server.DATACENTER.DOMAIN`, which servers verify on each other, followed by the verifiable
+    /// names of the `consul` Service. A certificate that lacks any of them is reissued.
     pub required: Vec<String>,
     /// Every name in a newly issued certificate:
     ///
-    /// - the required names
+    /// - `server.DATACENTER.DOMAIN`, and all names of the `consul` Service
     /// - the Kubernetes DNS names of the headless Service, the per-Pod Services and the Pods
     /// - Consul's own DNS names for the servers, such as `consul.service.consul`
     pub all: Vec<String>,
@@ -215,9 +267,16 @@ impl Hostnames {
             ]
         };
         let mut required = vec![agent.rpc_server_name()];
-        required.extend(kubernetes_dns_names("consul"));
-
         let mut all = required.clone();
+        let service_names = kubernetes_dns_names("consul");
+        required.extend(
+            service_names
+                .iter()
+                .filter(|name| is_verifiable(name))
+                .cloned(),
+        );
+
+        all.extend(service_names);
         all.extend(kubernetes_dns_names("consul-server"));
         for ordinal in 0..PER_POD_SERVICES {
             all.extend(kubernetes_dns_names(&format!("consul-server-{ordinal}")));
