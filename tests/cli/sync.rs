@@ -1,8 +1,9 @@
 //! Tests how `convene sync` handles errors from a mock agent and a mock Kubernetes API.
 
 use serde_json::{Value, json};
+use std::fs;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use support::http::{MockRequest, serve};
 use support::server::{LocalServer, new_ip};
@@ -170,6 +171,69 @@ fn failed_watch_is_logged_with_its_reason() {
     let log = node.sync.log();
     let is_ours = |line: &Value| !line["reason"].is_null() || !line["service"].is_null();
     assert!(log.iter().all(is_ours));
+}
+
+#[test]
+fn denied_watch_is_an_error_and_services_stay_registered() {
+    for (status, reason) in [(403, "KubernetesForbidden"), (401, "KubernetesUnavailable")] {
+        let updates = Arc::new(AtomicUsize::new(0));
+        let seen = Arc::clone(&updates);
+        let mut node = node(move |request| {
+            if request.path.starts_with("/v1/agent/check/") && request.body.contains("passing") {
+                seen.fetch_add(1, Ordering::Relaxed);
+            }
+            None
+        });
+        node.web("web-1", true);
+        node.start_sync();
+        let until_updated = || {
+            let before = updates.load(Ordering::Relaxed);
+            node.sync.until("a passing check", || {
+                (updates.load(Ordering::Relaxed) > before).then_some(())
+            });
+        };
+        until_updated();
+        node.kubernetes.fail("GET", "pods", status);
+        assert_eq!(node.sync.until_logged(reason)["level"], "ERROR");
+        until_updated();
+    }
+}
+
+#[test]
+fn last_token_is_kept_while_its_file_is_missing_unless_it_is_deleted() {
+    let registrations = Arc::new(Mutex::new(Vec::new()));
+    let is_deleted = Arc::new(AtomicBool::new(false));
+    let (seen, rejects) = (Arc::clone(&registrations), Arc::clone(&is_deleted));
+    let mut node = node(move |request| {
+        if request.token.is_some() && rejects.load(Ordering::Relaxed) {
+            return Some((403, json!("ACL not found")));
+        }
+        let body: Value = serde_json::from_str(&request.body).ok()?;
+        let registration = (body["ID"].as_str()?.to_owned(), request.token.clone());
+        seen.lock().unwrap().push(registration);
+        None
+    });
+    let file = node.sync.file("token");
+    fs::write(&file, "old").unwrap();
+    node.sync
+        .set("CONSUL_HTTP_TOKEN_FILE", file.to_str().unwrap());
+    node.start_sync();
+    let token_for_new_pod = |name: &str| {
+        gated_pod(&node, name);
+        node.until_gate_is_open(name);
+        let registrations = registrations.lock().unwrap();
+        let first = registrations.iter().find(|(id, _)| id.ends_with(name));
+        first.unwrap().1.clone()
+    };
+    assert_eq!(token_for_new_pod("web-1").as_deref(), Some("old"));
+    fs::remove_file(&file).unwrap();
+    assert_eq!(token_for_new_pod("web-2").as_deref(), Some("old"));
+    fs::write(&file, "new").unwrap();
+    assert_eq!(token_for_new_pod("web-3").as_deref(), Some("new"));
+    fs::write(&file, "").unwrap();
+    assert_eq!(token_for_new_pod("web-4").as_deref(), Some("new"));
+    is_deleted.store(true, Ordering::Relaxed);
+    assert_eq!(token_for_new_pod("web-5"), None);
 }
 
 /// The client abandons a watch a few seconds after the timeout that it requested.

@@ -10,7 +10,7 @@ pub mod changes;
 
 use annotations::{PodServices, closed_gates, is_managed_by_sync, parse_services};
 use changes::{AcceptedServices, Rejection, Rejections, ServiceChange, changes};
-use convene_consul::credentials::Secret;
+use convene_consul::credentials::{Secret, TokenSource};
 use convene_consul::{AgentClient, Error, Health, RegisteredService, Service};
 use convene_kubernetes::Kube;
 use convene_kubernetes::events::{EventType, Events};
@@ -27,7 +27,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
-use tracing::{debug, info, warn};
+use tracing::{debug, error, info, warn};
 
 /// The reconciliation interval while no Pod changes.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
@@ -42,6 +42,9 @@ const MAX_BATCH_DURATION: Duration = Duration::from_millis(100);
 /// The maximum number of concurrent requests to the agent, so that one slow request does not delay
 /// the others.
 const MAX_CONCURRENT_REQUESTS: usize = 16;
+/// The minimum time between errors about a denied watch. The watch is retried every 30 to 60 s, so
+/// a lasting denial is logged at least once a minute.
+const DENIAL_LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The `convene sync` controller for one node.
 pub struct SyncController<A> {
@@ -57,12 +60,15 @@ pub struct SyncController<A> {
     rejections: Rejections,
     /// The ACL token used for the requests recorded in `sent` and `rejections`.
     token: Option<Secret>,
+    /// Whether `token` is still in use although its file is missing or empty.
+    is_token_kept: bool,
     /// The time of the latest Pod change or fully successful reconciliation. The backoff grows
     /// with the time since then.
     last_progress: Instant,
     /// The messages already published as Events, by Pod UID.
     published: BTreeMap<String, BTreeSet<String>>,
     log_limits: BTreeMap<Reason, LogRateLimiter>,
+    next_denial_log: Instant,
 }
 
 impl<A: Fn() -> AgentClient> SyncController<A> {
@@ -74,9 +80,11 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
             sent: AcceptedServices::new(),
             rejections: Rejections::new(),
             token: None,
+            is_token_kept: false,
             last_progress: Instant::now(),
             published: BTreeMap::new(),
             log_limits: BTreeMap::new(),
+            next_denial_log: Instant::now(),
         }
     }
 
@@ -92,9 +100,12 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
         let mut events = pin!(self.kube.watch_pods(&node).reflect(writer).map_ok(drop));
         let mut next_reconcile = Instant::now();
         loop {
-            for result in next_batch(&mut events, next_reconcile, MAX_BATCH_DURATION).await {
+            let batch = next_batch(&mut events, next_reconcile, MAX_BATCH_DURATION).await;
+            let has_initial_list = pods.wait_until_ready().now_or_never().is_some();
+            for result in batch {
                 match result {
                     Ok(()) => self.last_progress = Instant::now(),
+                    Err(error) if has_initial_list && is_denied(&error) => self.log_denial(&error),
                     Err(error) => {
                         self.log_failure(watch_error_reason(&error), &error_chain(&error))
                     }
@@ -102,7 +113,6 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
             }
             // Reconciling before the initial list is complete would deregister the services of Pods
             // that have not been listed yet.
-            let has_initial_list = pods.wait_until_ready().now_or_never().is_some();
             let wait = if has_initial_list && !self.reconcile(&pods.state()).await {
                 // Back off in proportion to the time since the last success or change.
                 (self.last_progress.elapsed() / 4).clamp(MIN_BACKOFF, RESYNC_INTERVAL)
@@ -126,10 +136,39 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
         parse_services(pod)
     }
 
+    /// Returns a client for the node's agent, which keeps the last token while the token's file is
+    /// missing or empty. The kubelet empties an optional volume while its Secret is recreated, and
+    /// can take over a minute to fill it again. A token that Consul has deleted is not kept.
+    fn agent_client(&mut self) -> AgentClient {
+        let mut agent = (self.new_agent_client)();
+        // If the file is unreadable, the first request reports that.
+        let (Ok(current), Some(last)) = (agent.current_token(), &self.token) else {
+            return agent;
+        };
+        if current.is_none() && !self.is_token_kept {
+            info!("the ACL token's file is missing or empty; keeping the last token");
+        }
+        self.is_token_kept = current.is_none();
+        // Also pin an unchanged token, whose file can vanish during the reconciliation.
+        if current.is_none_or(|current| current == *last) {
+            agent.token = Some(TokenSource::Inline(last.clone()));
+        }
+        agent
+    }
+
+    /// Switches to another token. The agent stores the token of each registration, and cannot sync
+    /// the service to the catalog once that token is deleted, so everything is registered again.
+    fn set_token(&mut self, token: Option<Secret>) {
+        self.token = token;
+        self.is_token_kept = false;
+        self.sent.clear();
+        self.rejections.clear();
+    }
+
     /// Updates the agent's services, and then opens readiness gates. Returns false if either step
     /// failed or any Pod is still waiting for its gate.
     async fn reconcile(&mut self, pods: &[Arc<Pod>]) -> bool {
-        let agent = (self.new_agent_client)();
+        let agent = self.agent_client();
         let pods: Vec<(&Pod, PodServices)> = pods
             .iter()
             .map(|pod| (&**pod, self.parse_pod(pod)))
@@ -155,6 +194,9 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
             // Otherwise the controller's own Pod could become ready while those services are
             // missing.
             self.rejections.clear();
+            if self.is_token_kept && error.is_unknown_token() {
+                self.set_token(None);
+            }
             false
         })
     }
@@ -178,12 +220,9 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
             .into_iter()
             .filter(|(_, service)| is_managed_by_sync(&service.meta));
         let registered: BTreeMap<String, RegisteredService> = registered.collect();
-        // The agent stores the token of each registration, and cannot sync the service to the
-        // catalog once that token is deleted. Re-register everything when the token changes.
         let token = agent.current_token()?;
         if self.token != token {
-            (self.token, self.sent, self.rejections) =
-                (token, AcceptedServices::new(), Rejections::new());
+            self.set_token(token);
         }
         // A replaced agent has nothing to deregister, so no request would remove these entries.
         self.sent.retain(|id, _| desired.contains_key(id));
@@ -351,6 +390,20 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
         }
     }
 
+    /// Logs that the list of Pods is stale. Their checks are still refreshed, because a lost
+    /// ClusterRoleBinding affects all nodes together, and must not take every service out of DNS.
+    fn log_denial(&mut self, error: &watcher::Error) {
+        if Instant::now() >= self.next_denial_log {
+            self.next_denial_log = Instant::now() + DENIAL_LOG_INTERVAL;
+            error!(
+                reason = %watch_error_reason(error), error = error_chain(error),
+                "the Kubernetes API denies the watch on this node's Pods, so deleted and unready \
+                 Pods stay passing in Consul, and new Pods are not registered. Restore the \
+                 ServiceAccount, ClusterRole and ClusterRoleBinding of `convene sync`"
+            );
+        }
+    }
+
     /// Logs a failure, at most once every 10 s per reason.
     fn log_failure(&mut self, reason: Reason, message: &str) {
         if self.log_limits.entry(reason).or_default().allows() {
@@ -384,14 +437,28 @@ fn is_waiting_for_gate((pod, pod_services): &&(&Pod, PodServices)) -> bool {
     pod_services.is_ready && !closed_gates(pod).is_empty()
 }
 
+/// The HTTP status with which the Kubernetes API rejected or ended a watch.
+fn watch_status(error: &watcher::Error) -> Option<u16> {
+    use kube::Error::Api;
+    use watcher::Error::{InitialListFailed, WatchError, WatchFailed, WatchStartFailed};
+    match error {
+        InitialListFailed(Api(status))
+        | WatchStartFailed(Api(status))
+        | WatchFailed(Api(status))
+        | WatchError(status) => Some(status.code),
+        _ => None,
+    }
+}
+
+/// Whether a watch failed for lack of a permission (403) or of a valid ServiceAccount (401).
+fn is_denied(error: &watcher::Error) -> bool {
+    matches!(watch_status(error), Some(401 | 403))
+}
+
 /// The reason to report for a failed watch.
 fn watch_error_reason(error: &watcher::Error) -> Reason {
-    use kube::Error::Api;
-    use watcher::Error::{InitialListFailed, WatchStartFailed};
-    match error {
-        InitialListFailed(Api(status)) | WatchStartFailed(Api(status)) if status.is_forbidden() => {
-            Reason::KubernetesForbidden
-        }
+    match watch_status(error) {
+        Some(403) => Reason::KubernetesForbidden,
         _ => Reason::KubernetesUnavailable,
     }
 }
