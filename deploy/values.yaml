@@ -44,7 +44,7 @@ requests: {}
 
 # `soft` lets servers share a node if there are too few nodes. `hard` requires a separate node for each server.
 podAntiAffinityPreset: soft
-# The servers' affinity. Overrides `podAntiAffinityPreset`.
+# The servers' affinity. Only its key `podAntiAffinity` replaces `podAntiAffinityPreset`, and `{podAntiAffinity: {}}` turns the preset off.
 affinity: {}
 # Replaces the default spread of servers across zones. A constraint without `labelSelector` selects the servers.
 topologySpreadConstraints: []
@@ -88,9 +88,9 @@ extraEnvVars: []
 extraVolumes: []
 # Extra volume mounts for the Consul container.
 extraVolumeMounts: []
-# Sidecar containers for the server Pods.
+# Sidecar containers for the server Pods. Each must exit on SIGTERM, or it keeps every stopped server down for the whole grace period.
 sidecars: []
-# Extra init containers for the server Pods.
+# Extra init containers for the server Pods. One with `restartPolicy: Always` must exit on SIGTERM, like `sidecars`.
 initContainers: []
 # Extra Kubernetes objects to deploy with the release. They can contain templates, such as `{{ .Release.Namespace }}`.
 extraDeploy: []

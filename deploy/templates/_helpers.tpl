@@ -54,7 +54,7 @@ selectors, Pods or volumeClaimTemplates.
 -}}
 {{- with .component }}{{ $_ := set $standard "app.kubernetes.io/component" . }}{{ end -}}
 labels:
-  {{- include "convene.strings" (list $standard .labels .context.Values.commonLabels) | nindent 2 }}
+  {{- include "convene.strings" (list $standard .context.Values.commonLabels .labels) | nindent 2 }}
 {{- with include "convene.strings" (list .context.Values.commonAnnotations .annotations) }}
 annotations:
   {{- . | nindent 2 }}

@@ -119,6 +119,11 @@ WARNING: extraConfig or extraArgs turns off ports.{{ $on.tls | ternary "https" "
 
 WARNING: With tls.https.verify_incoming, Consul rejects connections from the Ingress controller and from Prometheus, unless they present a client certificate signed by Consul's CA.
 {{- end }}
+{{- $affinity := .Values.affinity | default dict }}
+{{- if and (eq .Values.podAntiAffinityPreset "hard") (hasKey $affinity "podAntiAffinity") (not ($affinity.podAntiAffinity).requiredDuringSchedulingIgnoredDuringExecution) }}
+
+WARNING: affinity.podAntiAffinity replaces podAntiAffinityPreset=hard and has no required rule, so servers can share a node.
+{{- end }}
 {{- if not $result.keepsData }}
 
 WARNING (DataNotPersistent): {{ $result.dataDir }}/raft is not on a persistent volume, so the servers lose their data when their Pods are deleted.

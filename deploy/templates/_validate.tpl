@@ -4,6 +4,10 @@
 {{- $on := include "convene.parts" . | fromYaml -}}
 {{- $result := include "convene.result" . | fromYaml -}}
 
+{{- if not .Values.replicaCount -}}
+  {{- fail (printf "replicaCount: The chart needs 1, 3 or 5 servers. To stop all servers and keep their data, run: kubectl --namespace=%s scale statefulset consul-server --replicas=0" .Release.Namespace) -}}
+{{- end -}}
+
 {{- range list "fullnameOverride" "nameOverride" -}}
   {{- if index $.Values . -}}
     {{- fail (printf "%s: This value is not supported. The servers are always named consul-server-0 and so on, because these names identify their data. For a second cluster, use another namespace." .) -}}

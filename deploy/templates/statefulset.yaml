@@ -43,11 +43,11 @@ spec:
       priorityClassName: {{ . | quote }}
       {{- end }}
       {{- $servers := "{matchLabels: {app.kubernetes.io/name: consul, app.kubernetes.io/component: server}}" }}
-      {{- if .Values.affinity }}
       affinity:
-        {{- toYaml .Values.affinity | nindent 8 }}
-      {{- else }}
-      affinity:
+        {{- with .Values.affinity }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+        {{- if not (hasKey (.Values.affinity | default dict) "podAntiAffinity") }}
         podAntiAffinity:
           {{- if eq .Values.podAntiAffinityPreset "hard" }}
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -60,7 +60,7 @@ spec:
             - weight: 100
               podAffinityTerm: {topologyKey: kubernetes.io/hostname, labelSelector: {{ $servers }}}
           {{- end }}
-      {{- end }}
+        {{- end }}
       topologySpreadConstraints:
         {{- range .Values.topologySpreadConstraints }}
         - {{ include "convene.merge" (list (dict "labelSelector" (fromYaml $servers)) .) | nindent 10 | trim }}

@@ -243,7 +243,10 @@ fn invalid_values_are_rejected_by_name() {
     for (values, expected_name) in [
         ("replica=5", "'replica'"),
         ("replicaCount=three", "/replicaCount"),
-        ("replicaCount=0", "/replicaCount"),
+        (
+            "replicaCount=0",
+            "scale statefulset consul-server --replicas=0",
+        ),
         ("replicaCount=4", "/replicaCount"),
         ("persistence.size=10", "/persistence/size"),
         ("image.repository=consul:1.22", "/image/repository"),

@@ -8,14 +8,18 @@ const OPEN_API: &[&str] = &["OpenApi"];
 
 const DATA_NOT_PERSISTENT: &[&str] = &["DataNotPersistent"];
 
-/// Returns the `convene doctor` checks that the notes warn about.
-fn warnings(values: &Value) -> Vec<String> {
+fn notes(values: &Value) -> String {
     let directory = tempfile::tempdir().unwrap();
     let chart = directory.path().join("chart");
     copy_with_notes(&chart);
     let file = values_file(values);
     let output = render_notes(&chart, &["-f", file.to_str().unwrap()]);
-    let output = output.unwrap_or_else(|error| panic!("{values}: {error}"));
+    output.unwrap_or_else(|error| panic!("{values}: {error}"))
+}
+
+/// Returns the `convene doctor` checks that the notes warn about.
+fn warnings(values: &Value) -> Vec<String> {
+    let output = notes(values);
     let checks = output.lines().filter_map(|line| {
         let (check, _) = line.strip_prefix("WARNING (")?.split_once(')')?;
         Some(check.to_owned())
@@ -127,5 +131,22 @@ fn notes_warn_about_a_data_directory_outside_the_volume() {
         (json!({}), &[]),
     ] {
         assert_eq!(warnings(&values), expected, "{values}");
+    }
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn notes_warn_if_an_anti_affinity_weakens_the_hard_preset() {
+    let required = json!({"requiredDuringSchedulingIgnoredDuringExecution": [{"a": "b"}]});
+    let preferred = json!({"preferredDuringSchedulingIgnoredDuringExecution": [{"a": "b"}]});
+    for (preset, affinity, expected) in [
+        ("hard", json!({"podAntiAffinity": preferred}), true),
+        ("hard", json!({"podAntiAffinity": required}), false),
+        ("hard", json!({"nodeAffinity": preferred}), false),
+        ("soft", json!({"podAntiAffinity": preferred}), false),
+    ] {
+        let values = json!({"podAntiAffinityPreset": preset, "affinity": affinity});
+        let is_named = notes(&values).contains("podAntiAffinityPreset");
+        assert_eq!(is_named, expected, "{values}");
     }
 }

@@ -209,8 +209,24 @@ cases:
     expected: a
   - values: {affinity: {nodeAffinity: {a: b}}}
     object: StatefulSet consul-server
+    field: /spec/template/spec/affinity/nodeAffinity
+    expected: {a: b}
+  - values: {affinity: {nodeAffinity: {a: b}}, podAntiAffinityPreset: hard}
+    object: StatefulSet consul-server
+    field: /spec/template/spec/affinity/podAntiAffinity/requiredDuringSchedulingIgnoredDuringExecution/0/topologyKey
+    expected: kubernetes.io/hostname
+  - values: {affinity: {podAffinity: {a: b}}}
+    object: StatefulSet consul-server
+    field: /spec/template/spec/affinity/podAntiAffinity/preferredDuringSchedulingIgnoredDuringExecution/0/weight
+    expected: 100
+  - values: {affinity: {podAntiAffinity: {a: b}}, podAntiAffinityPreset: hard}
+    object: StatefulSet consul-server
     field: /spec/template/spec/affinity
-    expected: {nodeAffinity: {a: b}}
+    expected: {podAntiAffinity: {a: b}}
+  - values: {affinity: {podAntiAffinity: {}}}
+    object: StatefulSet consul-server
+    field: /spec/template/spec/affinity
+    expected: {podAntiAffinity: {}}
   - values: {topologySpreadConstraints: [{maxSkew: 1, topologyKey: zone, labelSelector: {a: b}}]}
     object: StatefulSet consul-server
     field: /spec/template/spec/topologySpreadConstraints
@@ -472,7 +488,7 @@ cases:
     object: PodMonitor consul-server
     field: /metadata/labels/release
     expected: a
-  - values: {monitoring: {enabled: true, labels: {release: a}}}
+  - values: {monitoring: {enabled: true, labels: {release: a}}, commonLabels: {release: b}}
     object: PrometheusRule consul-server
     field: /metadata/labels/release
     expected: a
