@@ -78,10 +78,11 @@ fn all_clients_return_after_a_rollout_of_servers_and_clients() {
         clients.len() == 3 && clients.iter().all(is_alive)
     };
     servers.wait_for("clients that joined", are_alive);
-    for workload in ["statefulset/consul-server", "daemonset/consul-client"] {
-        servers.kubectl(&format!("rollout restart {workload}"));
-        servers.wait_for_rollout(workload);
-    }
+    servers.kubectl("rollout restart statefulset/consul-server");
+    servers.wait_for_rollout("statefulset/consul-server");
+    servers
+        .run_commands("applications.md", "A client on each node")
+        .unwrap();
     servers.wait_for("clients that joined again", are_alive);
 }
 
