@@ -6,6 +6,7 @@ use super::manifest::Manifest;
 use convene_consul::config::DEFAULT_DATA_DIR;
 use convene_kubernetes::LogLine;
 use convene_kubernetes::ownership::MarkerOwnership;
+use convene_kubernetes::pod::mounts_pvc;
 use convene_pod::checks::data_in_image_volume;
 use convene_pod::discovery::{Labels, pod_labels};
 use convene_pod::volumes::claim_template_names;
@@ -207,6 +208,25 @@ impl Objects {
     pub fn data_volumes_of<'a>(&'a self, pod: &'a PodSpec) -> DataVolumes<'a> {
         let data_dir = self.agent().data_dir;
         DataVolumes::of_pod(pod, self.container(), data_dir.as_deref().map(Path::new))
+    }
+
+    /// Returns the name of a volume's PVC, unless other servers may have their data on it too.
+    ///
+    /// A name that ends with the server's is not enough: if the Pod template itself names that PVC,
+    /// every replica mounts it.
+    pub fn own_claim(&self, volume: MountedVolume, server: &str) -> Option<String> {
+        let has_several_users =
+            self.stateful_set().replicas > Some(1) || volume.mount.sub_path_expr.is_some();
+        dedicated_claim(volume, server)
+            .filter(|name| !(has_several_users && mounts_pvc(self.pod_spec(), name)))
+    }
+
+    /// Whether a server's data is on a PVC that other servers may use too. No advice may delete
+    /// such a PVC.
+    pub fn shares_claim(&self, server: &str) -> bool {
+        self.data_volumes().all().any(|volume| {
+            volume.claim_name(server).is_some() && self.own_claim(volume, server).is_none()
+        })
     }
 
     /// Returns the data directory for use in a command. If that directory is unknown, falls back

@@ -5,7 +5,7 @@
 
 use super::pod;
 use super::redact::redact_kubelet_message;
-use crate::cluster::objects::{Objects, dedicated_claim};
+use crate::cluster::objects::Objects;
 use crate::cluster::other_pods::keep_if_relevant;
 use crate::cluster::{Claim, Known, RescueRecord, Rollout, Server, Storage, View};
 use convene_kubernetes::ownership::{MarkerOwnership, is_restart_lock};
@@ -284,7 +284,7 @@ fn raft_claim(objects: &Objects, pod: &PodSpec, server: &str) -> ControlFlow<Sto
         None => Storage::Container,
         Some(_) if !volumes.keeps_raft_log() => Storage::Pod,
         Some(_) if !volumes.keeps_node_id() => Storage::RaftLogOnly,
-        Some(volume) => match dedicated_claim(volume, server) {
+        Some(volume) => match objects.own_claim(volume, server) {
             Some(name) => return ControlFlow::Continue(name),
             None => Storage::Volume,
         },
@@ -381,7 +381,7 @@ pub async fn read_prunable_volume(kube: &Kube, objects: &Objects) -> Option<Pers
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures::typed;
+    use crate::fixtures::*;
     use convene_consul::survivors::OldVolume;
     use serde_json::{Value, json};
 
@@ -423,6 +423,23 @@ mod tests {
             let actual = raft_claim(&view.objects, &pod, "consul-0");
             assert_eq!(actual, expected, "{directory} {log}");
             assert_eq!(view.objects.keeps_data(), actual.is_continue());
+        }
+    }
+
+    #[test]
+    fn pvc_that_every_replica_mounts_is_no_servers_own() {
+        for (claim, replicas, is_shared) in [
+            ("data", 1, true),
+            ("data-consul-0", 1, false),
+            ("data-consul-0", 3, true),
+        ] {
+            let source = json!({"persistentVolumeClaim": {"claimName": claim}});
+            let mut view = view_with(&source, &Value::Null);
+            view.edit_spec(|spec| spec.replicas = Some(replicas));
+            let pod = view.objects.pod_spec_of("consul-0");
+            let storage = raft_claim(&view.objects, &pod, "consul-0");
+            assert_eq!(storage.is_break(), is_shared, "{claim} {replicas}");
+            assert_eq!(view.objects.shares_claim("consul-0"), is_shared);
         }
     }
 
