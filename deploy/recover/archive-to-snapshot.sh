@@ -6,6 +6,7 @@ archive=${1:?usage: $0 ARCHIVE}
 . "$(dirname "$0")/lib.sh"
 
 unpack "$archive"
+archived=(data-0/raft/snapshots/*)
 
 # With a peers.json, Consul replays the whole log and writes a snapshot. Without peers.info, it
 # would delete that file instead.
@@ -30,10 +31,12 @@ if [ -e data-0/raft/peers.json ]; then
 fi
 is_ours 0 || fail "The first agent exited during the replay. Run this script again."
 
+# The times of the archived snapshots come from another clock, so they can be later than the new one's.
 newest=
 for snapshot in data-0/raft/snapshots/*; do
-  if [[ $snapshot -nt $newest ]]; then newest=$snapshot; fi
+  if [[ " ${archived[*]} " != *" $snapshot "* ]]; then newest=$snapshot; fi
 done
+[ -d "$newest" ] || fail "Consul wrote no snapshot: $(tail -n 1 log)"
 
 # Pack it as `consul snapshot save` does. Consul rejects the padding of tar's default block size.
 (

@@ -3,6 +3,23 @@
 # the whole log to the directory raft.snapshot. $0 is the content of peers.json. `convene rescue`
 # prints this script in single quotes, with the comments removed.
 set -e
+# After a dropped connection, an earlier run of this script keeps the ports and the copy. End it
+# with its agents, but nothing that works in another directory. SIGKILL skips its trap, which would
+# delete the new copy. A process has closed its ports once all of its threads are zombies.
+ours="sh -c .*node=helper-|cp -RL raft raft.copy"
+ours="$ours|consul agent .*-bind=127.0.0.1 -serf-lan-port=18301 -log-level=error"
+killed=/dev/null again=
+# shellcheck disable=SC2086,SC3013 # `killed` is a list of globs, and every sh in use has -ef.
+for try in $(seq 31); do
+  for p in /proc/[0-9]*; do
+    [ $p/cwd -ef . ] && [ ! $p -ef /proc/self ] && [ $p != /proc/$PPID ] &&
+      tr "\0\n" "  " <$p/cmdline | grep -qE "^[^ ]*($ours)" &&
+      kill -KILL ${p#/proc/} && killed="$killed $p/task/*/status" && again=yes
+  done 2>/dev/null
+  [ "$again" ] || grep -qs "^State:.[^Z]" $killed || break
+  [ $try != 31 ] || { echo "an earlier run of this script does not end"; exit 69; }
+  again=; sleep 1
+done
 rm -rf raft.copy raft.snapshot; mkdir -p raft.copy/made
 # The first agent, in dev mode, serves the HTTP API on behalf of the second. Its random name shows
 # that no other program responds on that port. Neither agent dials the cluster: the first has no
@@ -35,8 +52,10 @@ consul agent -server -data-dir=raft.copy -server-port=18302 "$@" \
   { grep ^panic raft.copy/log || tail -n 1 raft.copy/log; exit 1; }
 # If the first agent has exited in the meantime, entries may be missing.
 is_up
-# shellcheck disable=SC2012 # Consul chooses these names.
-new=$(ls -dt raft.copy/raft/snapshots/* | head -n 1)
+# Snapshots are named TERM-INDEX-TIME. File times cannot tell the new one from those just copied.
+new=$(for d in raft.copy/raft/snapshots/*[0-9]; do
+  [ -e "${d#raft.copy/}" ] || echo "$d"; done | sort -t- -k3n | tail -n 1)
+[ -d "$new" ] || { echo "Consul wrote no snapshot"; exit 1; }
 touch "$new/for-recovery"
 # The agent may run as a different user, and must be able to delete the snapshot.
 chown -R "$(stat -Lc %u:%g raft)" "$new" 2>/dev/null || true

@@ -178,6 +178,41 @@ fn rescue_snapshots_the_log_only_with_its_own_helper() {
     }
 }
 
+/// After a dropped connection, the earlier script still runs, and its agent has the ports.
+#[test]
+#[ignore = "needs consul, root, unshare, ip"]
+fn rescue_ends_its_leftover_script_but_no_other_agent() {
+    let source = save(started(&[]));
+    let script = repository().join("crates/rescue/src/snapshot-log.sh");
+    let peers = json!([{"id": "6b1e3c2a-0000-4000-8000-00000000000a", "address": "127.0.0.1:1"}]);
+    let steps = format!(
+        r#"export PATH=$PWD:$PATH; ip link set lo up; script=$(cat '{}'); cd data
+        consul agent -dev -hcl=disable_update_check=true >/dev/null &
+        sh -c "cp() {{ sleep 600; }}; $script" '{peers}' >/dev/null 2>&1 &
+        for port in 8500 18500; do
+          until consul members -http-addr=127.0.0.1:$port; do sleep 0.1; done
+        done
+        sh -c "$script" '{peers}' || exit
+        wait $!; [ $? = 137 ] && consul members -http-addr=127.0.0.1:8500"#,
+        script.display()
+    );
+    fs::write(source.file("steps"), steps).unwrap();
+    succeeds(
+        &source,
+        "unshare --net --pid --fork --mount-proc --kill-child sh steps",
+    );
+    assert!(source.data.join("raft.snapshot").exists());
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn conversion_ignores_an_archived_snapshot_from_a_clock_that_is_ahead() {
+    let source = save(started(&[]));
+    let archive = "touch -t 209901010000 data/raft/snapshots/*; tar cf archive.tar -C data raft";
+    succeeds(&source, &format!("{archive}; {CONVERT}"));
+    assert_eq!(saved_keys(&source), ["app/old", "app/only-in-the-log"]);
+}
+
 /// A server without TLS would accept a vote request or a log entry from a copy of its peer.
 #[test]
 #[ignore = "needs consul"]
