@@ -1,6 +1,8 @@
 //! End-to-end tests of `convene rescue` and `convene doctor` against a mock Kubernetes API, mock
 //! agents and a scripted `kubectl`. The rules have unit tests of their own.
 
+mod disconnect;
+mod external;
 mod own_stateful_set;
 mod resume;
 
@@ -23,7 +25,7 @@ use tempfile::TempDir;
 const KUBECTL: &str = r#"#!/bin/sh
 cd "$STATE" || exit 1
 echo "$*" >>all-calls
-for word; do case $word in consul-[0-9]) pod=$word;; esac; last=$word; done
+for word; do case $word in consul-[0-9] | other-0) pod=$word;; esac; last=$word; done
 case "$*" in
   *' port-forward '*) echo "Forwarding from $(cat "$pod/ip")$last -> $last"; exec sleep 60;;
   *'/dev/tcp/'* | *'config view '* | *--help) exit 1;;
@@ -37,7 +39,9 @@ case "$last" in
   *'df -Pk'*) cd "$pod" && exec sh -c "df() { echo 10%; }; du() { cat ../size; }; command() { [ -e ../has-convene ]; }; $last";;
 esac
 printf %s "kubectl $*" | tr -d '\n' >>calls; echo >>calls
+[ ! -e fail-on ] || case "$*" in *"$(cat fail-on)"*) cat error >&2; exit 1;; esac
 case "$*" in
+  */consul-1.json) kill -INT "-$PPID";;
   *'tar c '*)
     [ ! -e full ] || exit 1
     # As in a terminal, Ctrl-C reaches the whole process group.

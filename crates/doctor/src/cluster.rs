@@ -3,13 +3,16 @@
 //!
 //! - `raft.rs`: the leader and the voters
 //! - `loss.rs`: whether a server's data is lost
+//! - `external.rs`: whether a voter outside the StatefulSet still works
 //! - `slow.rs`: whether a Pod is slow to start rather than stuck
 //! - `split.rs`: whether the servers belong to more than one cluster
 
 mod diagnosis;
+mod external;
 mod known;
 pub mod loss;
 mod manifest;
+mod mounts;
 pub mod objects;
 pub(crate) mod other_pods;
 mod raft;
@@ -26,5 +29,7 @@ pub use diagnosis::{Diagnosis, DiscoverReport};
 pub use known::Known;
 pub use manifest::Manifest;
 pub use raft::{RaftRole, Voter, WriteAvailability};
-pub use server::{Claim, DiskState, InitContainer, PodState, Server, Storage, names};
+pub use server::{
+    Claim, DiskState, ExternalServer, InitContainer, PodState, Server, Storage, names,
+};
 pub use view::{RescueRecord, Rollout, View};

@@ -2,6 +2,7 @@
 //! deleting a KV entry that does not exist, but changes no data. A failed request yields an unknown
 //! value, never a conclusion.
 
+mod external;
 mod files;
 mod inspector;
 mod kubernetes;
@@ -38,12 +39,15 @@ pub use stateful_set::fetch_view;
 ///
 /// If the cgroup has no agent, it expands to all agents, because `kubectl exec` may run in a cgroup
 /// of its own, and a rescue must not leave an agent running on a moved directory. It never includes
-/// another process, such as `consul watch` or a waiting convene.
+/// another process, such as `consul watch` or a waiting convene. Nor does it include the temporary
+/// agents with which `rescue` and `recover` take a snapshot from a copy of the log.
 ///
 /// It is indented, and has no single quotes, because a rescue's plan prints it.
 pub const AGENT_PIDS: &str = r#"$(cd /proc/; all= own=
          for n in $(grep -lx consul [0-9]*/comm | tr -dc "0-9\n"); do
-           tr "\0" " " <$n/cmdline | grep -q "consul agent " && all="$all $n" &&
+           tr "\0\n" "  " <$n/cmdline | grep "consul agent " |
+             grep -qvE "127.0.0.1 -serf-lan-port=18301 -log-level=error|/convene/log-copy" &&
+             all="$all $n" &&
              [ "$(cat $n/cgroup)" = "$(cat self/cgroup)" ] && own="$own $n"
          done; echo ${own:-$all})"#;
 /// The delays before each re-query of a lagging server. Under write load, most followers lag
@@ -166,6 +170,18 @@ impl Collector {
         objects.has_foreign_lock = doctor_objects.has_foreign_lock;
         objects.prunable_volume = kubernetes::read_prunable_volume(&kube, objects).await;
         (objects.nodes, objects.all_pods) = (doctor_objects.nodes, doctor_objects.all_pods);
+        Ok(view)
+    }
+
+    /// Like [`Self::collect`], plus the Pods outside the StatefulSet that only `rescue` examines:
+    /// those of external voters, and its own leftover helpers.
+    pub async fn collect_for_rescue(&mut self) -> Result<View, Failure> {
+        let mut view = self.collect().await?;
+        let _status = waiting_for_kubernetes();
+        kubernetes::find_rescue_helpers(&self.inspector.kube, &mut view).await?;
+        if !view.all_servers().any(Server::reports_leader) {
+            view.external_servers = external::inspect(&self.inspector, &view).await?;
+        }
         Ok(view)
     }
 

@@ -1,6 +1,7 @@
 //! Runs the user's `kubectl`, so that the tools get the user's credentials and permissions.
 
 mod api;
+mod cause;
 mod kuberc;
 
 pub use convene_report::quoted;
@@ -18,6 +19,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 pub use api::connect;
+pub use cause::FailureCause;
 
 /// How long `kubectl` may take to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -176,7 +178,8 @@ pub async fn run_with_timeout(command: &mut Command, limit: Duration) -> io::Res
         .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, timeout_message))?
 }
 
-/// Converts the output of a failed `kubectl` into a one-line error.
+/// Converts the output of a failed `kubectl` into a one-line error. Its kind is
+/// `ConnectionAborted` if the cause is [`FailureCause::Disconnected`].
 pub fn failure(output: &Output) -> io::Error {
     let streams = [&output.stderr, &output.stdout].map(|text| String::from_utf8_lossy(text));
     let text = streams.join(" ");
@@ -189,7 +192,11 @@ pub fn failure(output: &Output) -> io::Error {
         line += word;
         line += " ";
     }
-    io::Error::other(line.trim_end())
+    let kind = match FailureCause::of(output) {
+        FailureCause::Disconnected => io::ErrorKind::ConnectionAborted,
+        _ => io::ErrorKind::Other,
+    };
+    io::Error::new(kind, line.trim_end())
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Resolves a container's environment variables.
 
-use k8s_openapi::api::core::v1::{ConfigMap, Container};
+use k8s_openapi::api::core::v1::{ConfigMap, Container, EnvVarSource, Pod};
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// Linux's limit for one argument or variable, in bytes. Expansion stops there, because variables
@@ -18,6 +19,15 @@ pub struct Environment {
 
 impl Environment {
     pub fn of(container: &Container, config_maps: &[ConfigMap]) -> Self {
+        Self::read(container, config_maps, &Value::Null)
+    }
+
+    /// Also resolves each `fieldRef`, but no ConfigMap.
+    pub fn in_pod(container: &Container, pod: &Pod) -> Self {
+        Self::read(container, &[], &json!(pod))
+    }
+
+    fn read(container: &Container, config_maps: &[ConfigMap], pod: &Value) -> Self {
         let mut environment = Self::default();
         for source in container.env_from.iter().flatten() {
             let reference = source.config_map_ref.as_ref();
@@ -34,6 +44,10 @@ impl Environment {
         for variable in container.env.iter().flatten() {
             let value = match &variable.value_from {
                 None => Some(environment.expand(variable.value.as_deref().unwrap_or_default())),
+                Some(EnvVarSource {
+                    field_ref: Some(field),
+                    ..
+                }) => pod_field(pod, &field.field_path),
                 Some(source) => source.config_map_key_ref.as_ref().and_then(|reference| {
                     let map = find_config_map(config_maps, &reference.name)?;
                     map.data.as_ref()?.get(&reference.key).cloned()
@@ -75,6 +89,17 @@ impl Environment {
         }
         expanded + text
     }
+}
+
+/// Returns the field of a Pod that a `fieldRef` selects, such as `metadata.labels['app']`.
+fn pod_field(pod: &Value, path: &str) -> Option<String> {
+    let (path, key) = match path.split_once("['") {
+        Some((path, key)) => (path, Some(key.strip_suffix("']")?)),
+        None => (path, None),
+    };
+    let mut names = path.split('.').chain(key);
+    let field = names.try_fold(pod, |object, name| object.get(name))?;
+    Some(field.as_str()?.to_owned())
 }
 
 pub fn find_config_map<'a>(config_maps: &'a [ConfigMap], name: &str) -> Option<&'a ConfigMap> {

@@ -1,7 +1,8 @@
 //! Finds the volume behind a path in a container.
 
+use crate::environment::Environment;
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
-use k8s_openapi::api::core::v1::{Container, PodSpec, Volume, VolumeMount};
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, Volume, VolumeMount};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
@@ -16,6 +17,10 @@ const EPHEMERAL_VOLUME_TYPES: [&str; 8] = [
     "projected",
     "secret",
 ];
+
+/// A `subPathExpr` with a variable whose value the Pod does not show.
+#[derive(Debug, PartialEq, Eq)]
+pub struct UnresolvedSubPath(pub String);
 
 pub fn mounts(container: &Container) -> &[VolumeMount] {
     container.volume_mounts.as_deref().unwrap_or_default()
@@ -36,6 +41,29 @@ pub fn locate<'a>(container: &'a Container, path: &Path) -> Option<(&'a str, Pat
     let root = Path::new(mount.sub_path.as_deref().unwrap_or_default());
     let relative_path = path.strip_prefix(&mount.mount_path).ok()?;
     Some((&mount.name, root.join(relative_path)))
+}
+
+/// Replaces a mount's `subPathExpr` with the `subPath` that it stands for in `container` of `pod`.
+pub fn resolve_sub_path(
+    mount: &VolumeMount,
+    container: &Container,
+    pod: &Pod,
+) -> Result<VolumeMount, UnresolvedSubPath> {
+    let mut mount = mount.clone();
+    let Some(expression) = mount.sub_path_expr.take() else {
+        return Ok(mount);
+    };
+    let mut environment = Environment::in_pod(container, pod);
+    // The kubelet rejects an empty value, which would select the parent directory.
+    environment
+        .variables
+        .retain(|_, value| value.as_deref() != Some(""));
+    let path = environment.expand(&expression);
+    if path.contains("$(") {
+        return Err(UnresolvedSubPath(expression));
+    }
+    mount.sub_path = Some(path);
+    Ok(mount)
 }
 
 /// Returns the volume of a mount. A template's `volumes` omit the `volumeClaimTemplates`.

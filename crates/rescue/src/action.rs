@@ -27,6 +27,8 @@ pub enum Action {
     Save(Vec<String>),
     /// Like [`Self::Save`], for a server without a running container. A helper Pod mounts its PVC.
     SaveStopped(String),
+    /// Deletes the helper Pod that an earlier [`Self::SaveStopped`] of this server left behind.
+    DeleteHelper(String),
     /// Terminates the agents, so that their containers restart.
     Restart(Vec<String>),
     /// Merges a split cluster: moves the data of `servers` aside, and replaces it with the data
@@ -194,7 +196,10 @@ impl Action {
     pub fn settle_time(&self) -> SignedDuration {
         SignedDuration::from_secs(match self {
             _ if self.is_read_only() => 0,
-            Self::ShareKeys { .. } | Self::NewToken | Self::FixBootstrapExpect => 0,
+            Self::ShareKeys { .. }
+            | Self::NewToken
+            | Self::FixBootstrapExpect
+            | Self::DeleteHelper(_) => 0,
             Self::RemovePeersJson(_)
             | Self::RemovePeer(_)
             | Self::ReplaceCatalogEntry(_)
@@ -226,6 +231,7 @@ impl Action {
                     | Self::ReplaceCatalogEntry(_)
                     | Self::Prune(_)
                     | Self::NewToken
+                    | Self::DeleteHelper(_)
             )
     }
 

@@ -32,11 +32,15 @@ pub async fn write(
     milestone: Option<Milestone>,
     emptied: &BTreeSet<String>,
 ) -> Result<Option<OtherRescue>, Failure> {
+    Ok(retry(async || try_write(kube, name, milestone, emptied).await).await?)
+}
+
+async fn retry<T>(update: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
     let mut attempts = 1;
     loop {
-        match try_write(kube, name, milestone, emptied).await {
+        match update().await {
             Err(error) if attempts < MAX_ATTEMPTS && !error.is_forbidden() => attempts += 1,
-            result => return Ok(result?),
+            result => return result,
         }
     }
 }
@@ -52,7 +56,8 @@ async fn try_write(
     };
     let view = fetch_view(kube, name).await?.ok_or(missing_error)?;
     let mut record = view.rescue_record.clone().unwrap_or_default();
-    if record.by != current_operator() && view.is_within(ABANDONED_AFTER, record.at) {
+    let is_locked = !record.released && view.is_within(ABANDONED_AFTER, record.at);
+    if is_locked && record.by != current_operator() {
         return Ok(Some(OtherRescue {
             operator: record.by,
             expiry: record
@@ -68,6 +73,7 @@ async fn try_write(
         record.strategy = json!(view.objects.manifest.json().get("updateStrategy"));
     }
     (record.by, record.at) = (current_operator(), view.now);
+    record.released = false;
     record.done.extend(milestone.map(Milestone::stored_name));
     record.emptied.clone_from(emptied);
     let version = &view.objects.metadata.resource_version;
@@ -93,6 +99,20 @@ pub async fn update_emptied(
     };
     record.emptied.clone_from(emptied);
     patch(kube, &view, &json!(json!(record).to_string()), None).await
+}
+
+/// Lets other operators take over immediately, if the annotation is this operator's. The rest of
+/// the record stays, because they resume from it.
+pub async fn release(kube: &Kube, name: &str) -> Result<(), Error> {
+    retry(async || {
+        let Some((view, mut record)) = read_own(kube, name).await? else {
+            return Ok(());
+        };
+        record.released = true;
+        let version = view.objects.metadata.resource_version.as_deref();
+        patch(kube, &view, &json!(json!(record).to_string()), version).await
+    })
+    .await
 }
 
 /// Reads the StatefulSet and its annotation. `None` unless the annotation is this operator's.

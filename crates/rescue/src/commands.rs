@@ -11,7 +11,6 @@ use convene_doctor::cluster::slow::SLOW_POD_TIMEOUT;
 use convene_doctor::cluster::{Server, View};
 use convene_doctor::collect::AGENT_PIDS;
 use convene_doctor::kubectl::quoted;
-use convene_kubernetes::pod::POD_NAME_LABEL;
 use convene_kubernetes::stateful_set::marker_name;
 use k8s_openapi::api::core::v1::PodSpec;
 use reqwest::Method;
@@ -57,7 +56,7 @@ pub enum StepCommand {
     /// Pauses the GitOps controller that manages the StatefulSet. A failure is not fatal.
     PauseGitOps(Vec<String>),
     /// A `kubectl` command that sets up or checks the helper Pod that mounts a stopped server's
-    /// volume. A failure is reported as `NotMounted`.
+    /// volume. If the cluster rejects it, the volume counts as `NotMounted`.
     PrepareHelper(Vec<String>),
     /// Deletes the helper Pod. Runs even if an earlier command failed.
     CleanUp(Vec<String>),
@@ -149,6 +148,9 @@ impl CommandBuilder<'_> {
                     .collect(),
             )],
             Action::SaveStopped(server) => self.save_stopped(server)?,
+            Action::DeleteHelper(server) => {
+                vec![run_kubectl(self.delete_helper(view.server(server)?))]
+            }
             Action::Restart(servers) => servers
                 .iter()
                 .map(|server| run_kubectl(self.script(server, &[&quit_agent()])))
@@ -553,6 +555,7 @@ impl CommandBuilder<'_> {
         let helper_pod = self.helper_pod(
             &helper,
             &owner,
+            server,
             pod.spec.as_ref()?,
             &script,
             CHANGE_DEADLINE_SECS,
@@ -575,16 +578,18 @@ impl CommandBuilder<'_> {
 
     /// Saves a PVC's data before its server starts, because a leader could then overwrite it.
     fn save_stopped(&self, server: &str) -> Option<Vec<StepCommand>> {
-        let (view, helper) = (self.view, format!("rescue-{server}"));
+        let (view, stopped) = (self.view, self.view.server(server)?);
+        let helper = stopped.rescue_helper();
         let owner = json!({
             "apiVersion": "apps/v1", "kind": "StatefulSet", "name": view.name,
             "uid": view.objects.metadata.uid,
         });
         let mut spec = view.objects.pod_spec_of(server);
         // A ReadWriteOnce volume is available only on the node of a Pod that already mounts it.
-        spec.node_name = view.server(server)?.node.clone();
+        spec.node_name.clone_from(&stopped.node);
         let script = format!("sleep {SAVE_DEADLINE_SECS}");
-        let content = self.helper_pod(&helper, &owner, &spec, &script, SAVE_DEADLINE_SECS)?;
+        let content =
+            self.helper_pod(&helper, &owner, stopped, &spec, &script, SAVE_DEADLINE_SECS)?;
         let file = self.directory.join(format!("{helper}.json"));
         let create = view
             .kubectl
@@ -593,7 +598,7 @@ impl CommandBuilder<'_> {
         let wait = ["wait", "pod", &helper, "--for=condition=Ready", &timeout];
         let [check_raft, stream_tar] =
             ["ls -d raft", TAR].map(|command| self.in_data_dir(server, &[command]));
-        let delete = self.delete(&["pod", &helper, "--ignore-not-found"]);
+        let delete = self.delete_helper(stopped);
         Some(vec![
             StepCommand::Write {
                 file,
@@ -617,20 +622,29 @@ impl CommandBuilder<'_> {
         ])
     }
 
-    /// Returns a Pod that mounts the data volumes of `spec` and runs `script` for at most
-    /// `deadline_secs`. The Pod has no labels, so that no Service or StatefulSet selects it.
+    /// Returns the arguments that delete the Pod of [`Self::save_stopped`]. The wait has a timeout,
+    /// because a Pod on an unreachable node never goes away.
+    fn delete_helper(&self, server: &Server) -> Vec<String> {
+        let helper = server.rescue_helper();
+        self.delete(&["pod", &helper, "--ignore-not-found", "--timeout=2m"])
+    }
+
+    /// Returns a Pod that mounts the data of `server`, from the volumes of `spec`, and runs `script`
+    /// for at most `deadline_secs`. The Pod has no labels, so that no Service or StatefulSet selects
+    /// it.
     fn helper_pod(
         &self,
         name: &str,
         owner: &Value,
+        server: &Server,
         spec: &PodSpec,
         script: &str,
         deadline_secs: u32,
     ) -> Option<Value> {
         let container = self.view.objects.container();
         let data = self.view.objects.data_volumes_of(spec);
-        let (mounts, mut volumes): (Vec<_>, Vec<_>) =
-            data.all().map(|it| (it.mount, it.volume)).unzip();
+        let mut volumes: Vec<_> = data.all().map(|it| it.volume).collect();
+        let mounts = self.view.data_mounts(server, spec).ok()?;
         if mounts.is_empty() {
             return None;
         }
@@ -695,23 +709,7 @@ impl CommandBuilder<'_> {
 
     fn create_pod(&self, server: &Server) -> Vec<StepCommand> {
         let (view, objects) = (self.view, &self.view.objects);
-        let mut metadata = objects
-            .stateful_set()
-            .template
-            .metadata
-            .clone()
-            .unwrap_or_default();
-        metadata.labels.get_or_insert_default().extend(
-            [
-                (POD_NAME_LABEL, server.name.clone()),
-                ("apps.kubernetes.io/pod-index", server.ordinal.to_string()),
-                (
-                    "controller-revision-hash",
-                    view.rollout.newest.clone().unwrap_or_default(),
-                ),
-            ]
-            .map(|(label, value)| (label.to_owned(), value)),
-        );
+        let metadata = view.new_pod(server).metadata;
         let owner = json!({
             "apiVersion": "apps/v1", "kind": "StatefulSet", "name": view.name, "uid": objects.metadata.uid,
             "controller": true,
@@ -837,6 +835,20 @@ mod tests {
         assert!(peers_in_copy.contains("PEERS") && !root.path().join("disk/peers.json").exists());
     }
 
+    /// The old snapshot has the later file time, and may come from a clock that was ahead.
+    #[test]
+    fn snapshot_log_script_never_stages_a_snapshot_of_the_live_volume() {
+        let stub = r#"mkdir -p raft/snapshots/2-5-900
+            consul() {
+              case $* in *-server\ *) cd raft.copy/raft && rm peers.json &&
+                mkdir snapshots/2-9-100 && touch -t 200001010000 snapshots/2-9-100; cd ../..;;
+              esac; echo "$node "
+            }"#;
+        let root = tempfile::tempdir().unwrap();
+        run_on_linked_raft(root.path(), &format!("{stub}\n{SNAPSHOT_LOG}"));
+        assert!(root.path().join("data/raft.snapshot/2-9-100").exists());
+    }
+
     /// Returns the PIDs that `quit_agent` would signal, given each process's cgroup and command.
     /// The PIDs start at 1, and the shell's cgroup is `own`.
     fn signalled_pids(processes: &[(&str, &str)]) -> String {
@@ -869,7 +881,12 @@ mod tests {
             ("own", "dumb-init consul agent"),
             ("own", "convene run -- consul agent"),
         ];
+        let helper = "consul agent -bind=127.0.0.1 -serf-lan-port=18301 -log-level=error";
+        let of_recover = r#"consul agent -hcl={"data_dir":"/consul/data/convene/log-copy"}"#;
         for (processes, expected) in [
+            ([("own", helper), ("own", agent)], "2"),
+            ([("own", helper), ("other", agent)], "2"),
+            ([("own", helper), ("own", of_recover)], ""),
             ([("other", agent), ("own", agent)], "2"),
             ([("own", agent), ("other", watch)], "1"),
             ([("own", watch), ("other", agent)], "2"),

@@ -7,7 +7,7 @@ use convene_consul::http::acl::AclBootstrap;
 use convene_consul::{self as consul, AgentClient};
 use convene_doctor::cluster::slow::SLOW_POD_TIMEOUT;
 use convene_doctor::collect::Collector;
-use convene_doctor::kubectl;
+use convene_doctor::kubectl::{self, FailureCause};
 use futures_util::future::join_all;
 use reqwest::Method;
 use std::fs::{self, DirBuilder, File};
@@ -42,7 +42,12 @@ impl From<io::Error> for ActionError {
     fn from(error: io::Error) -> Self {
         Self {
             message: error.to_string(),
-            kind: ActionErrorKind::Other,
+            kind: match error.kind() {
+                io::ErrorKind::ConnectionAborted | io::ErrorKind::TimedOut => {
+                    ActionErrorKind::Disconnected
+                }
+                _ => ActionErrorKind::Other,
+            },
         }
     }
 }
@@ -58,6 +63,8 @@ impl From<consul::Error> for ActionError {
             message: format!("{error}{hint}"),
             kind: if error.is_gossip_key_mismatch() {
                 ActionErrorKind::GossipKey
+            } else if error.is_unresponsive() {
+                ActionErrorKind::NoResponse
             } else {
                 ActionErrorKind::Other
             },
@@ -74,14 +81,7 @@ pub async fn execute(command: &StepCommand, collector: &mut Collector) -> Result
         StepCommand::PauseGitOps(arguments) | StepCommand::CleanUp(arguments) => {
             run_kubectl(arguments, None).await?
         }
-        StepCommand::PrepareHelper(arguments) => {
-            run_kubectl(arguments, None)
-                .await
-                .map_err(|error| ActionError {
-                    kind: ActionErrorKind::NotMounted,
-                    ..error
-                })?
-        }
+        StepCommand::PrepareHelper(arguments) => prepare_helper(arguments).await?,
         StepCommand::Hint(_) => {}
         StepCommand::Write { file, content, .. } => write!(create_private(file)?, "{content:#}")?,
         StepCommand::Call {
@@ -154,8 +154,26 @@ async fn run_kubectl(arguments: &[String], input: Option<&Path>) -> Result<(), A
             kind: ActionErrorKind::NoSecondAgent,
             ..kubectl::failure(&output).into()
         }),
+        _ if FailureCause::of(&output) == FailureCause::NotStarted => Err(ActionError {
+            kind: ActionErrorKind::NotStarted,
+            ..kubectl::failure(&output).into()
+        }),
         _ => Err(kubectl::failure(&output).into()),
     }
+}
+
+/// Runs a command that sets up or checks a helper Pod. Only an answer of the cluster shows that the
+/// volume cannot be mounted, which lets its server start unsaved.
+async fn prepare_helper(arguments: &[String]) -> Result<(), ActionError> {
+    let output = kubectl::run_with_timeout(&mut kubectl::command(arguments), TIMEOUT).await?;
+    if output.status.success() {
+        return Ok(());
+    }
+    let mut error = ActionError::from(kubectl::failure(&output));
+    if FailureCause::of(&output) == FailureCause::Answered {
+        error.kind = ActionErrorKind::NotMounted;
+    }
+    Err(error)
 }
 
 /// Streams the output of `kubectl` to a file. Its stdin stays open until the whole archive has

@@ -37,7 +37,14 @@ pub struct ActionError {
 pub enum ActionErrorKind {
     /// A join was rejected because of a gossip key mismatch.
     GossipKey,
-    /// A stopped server's volume could not be mounted, or has no data.
+    /// The connection to Kubernetes failed, or `kubectl` timed out. This says nothing about the
+    /// cluster, and the command may still be running.
+    Disconnected,
+    /// `kubectl` could not start its command in the container.
+    NotStarted,
+    /// An agent did not respond to a request, which it may still be processing.
+    NoResponse,
+    /// Kubernetes has confirmed that a stopped server's volume cannot be mounted, or has no data.
     NotMounted,
     /// A temporary agent, needed to snapshot a copy of the Raft log, cannot start in the server's
     /// container. That agent has no data, so the log is not the cause.
@@ -176,6 +183,24 @@ impl RescueHistory {
                 .attempts
                 .iter()
                 .all(|attempt| attempt.action.is_read_only())
+    }
+
+    /// Whether this run has attempted an action, and none of its last one's commands can still be
+    /// running.
+    pub(super) fn is_last_result_known(&self) -> bool {
+        use ActionErrorKind::{Disconnected, NoResponse, RestoreSent};
+        self.attempts.last().is_some_and(|attempt| {
+            let kind = attempt.error.as_ref().map(|error| error.kind);
+            !matches!(kind, Some(Disconnected | NoResponse | RestoreSent))
+        })
+    }
+
+    /// Whether the last action failed for lack of a connection.
+    pub(super) fn is_disconnected(&self) -> bool {
+        self.attempts
+            .last()
+            .and_then(|attempt| attempt.error.as_ref())
+            .is_some_and(|error| error.kind == ActionErrorKind::Disconnected)
     }
 
     pub(super) fn attempts_for(

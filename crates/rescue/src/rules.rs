@@ -14,12 +14,15 @@
 //!   their servers as Raft peers or has an older disk than they do.
 //! - If an agent starts while its disk is unmounted and then crashes, `--lost` moves only the
 //!   directory of that start aside. The real disk is not fenced.
+//! - A voter outside the StatefulSet that is declared lost is only checked if it runs in a Pod that
+//!   the operator can list.
 //! - While a Pod is slow to start, no rollout is reverted, and only the disks in `--lost` are lost.
 
 mod finish;
 mod force;
 mod full_disk;
 mod health;
+mod helpers;
 mod join;
 mod merge_split;
 mod replay;
@@ -30,6 +33,7 @@ mod start;
 
 pub use health::health_problems;
 pub use rollout::template_with_corrected_expect;
+pub use start::data_to_delete;
 
 use super::action::{Action, Blocker, RescueStep};
 use super::history::{MAX_ATTEMPTS, RescueHistory, RescueRequest};
@@ -72,14 +76,20 @@ pub fn plan(
     history: &RescueHistory,
 ) -> Result<Vec<RescueStep>, Blocker> {
     let situation = Situation::new(view, request, history);
+    helpers::prepend_deletions(&situation, apply_rules(&situation))
+}
+
+/// Returns the result of the first rule that applies.
+fn apply_rules(situation: &Situation) -> RuleResult {
+    let history = situation.history;
     for rule in RULES {
-        let mut steps = rule(&situation).map_err(|blocker| Blocker {
-            manual_steps: prepend_saves(&situation, blocker.manual_steps),
+        let mut steps = rule(situation).map_err(|blocker| Blocker {
+            manual_steps: prepend_saves(situation, blocker.manual_steps),
             ..blocker
         })?;
         // Skip optional steps that have used up their attempts. A required one blocks the rescue.
         steps.retain(|step| is_required(step) || !history.is_exhausted(&step.action));
-        let steps = prepend_saves(&situation, steps);
+        let steps = prepend_saves(situation, steps);
         if let Some(step) = steps.iter().find(|step| history.is_exhausted(&step.action)) {
             let last_error = history
                 .attempts_for(&step.action)
@@ -98,6 +108,7 @@ pub fn plan(
             });
         }
         if !steps.is_empty() {
+            helpers::require_resolved_mounts(situation.view, &steps)?;
             return Ok(steps);
         }
     }

@@ -5,13 +5,13 @@ use super::action::{Action, Blocker, Loss, Milestone, RescueStep};
 use super::archive::{ArchiveContent, content, replay};
 use super::commands::{CommandBuilder, StepCommand};
 use super::execute::{execute, require_writable};
-use super::history::{ActionError, RescueHistory, RescueRequest};
+use super::history::{ActionError, ActionErrorKind, RescueHistory, RescueRequest};
 use super::next::{RescueDecision, begin, explain_unhealthy, next};
 use super::progress::{REDRAW_INTERVAL, SaveProgress};
 use super::rules::plan;
 use super::signals::InterruptSignals;
 use super::{annotation, text};
-use convene_doctor::cluster::{Server, View};
+use convene_doctor::cluster::{RescueRecord, Server, View};
 use convene_doctor::collect::Collector;
 use convene_doctor::show;
 use convene_report::terminal::{fitted, wrapped};
@@ -55,7 +55,7 @@ pub async fn rescue(
         print(&wrapped(&refusal, "    "));
         return Ok(Code::NeedsOperator);
     }
-    let (started, view) = (Instant::now(), collector.collect().await?);
+    let (started, view) = (Instant::now(), collector.collect_for_rescue().await?);
     let history = begin(&view, request);
     let decision = next(&view, request, &history);
     let is_healthy = decision == RescueDecision::Healthy;
@@ -93,16 +93,8 @@ pub async fn rescue(
     }
     let earlier_record = rescue.view.rescue_record.clone();
     let result = rescue.execute_plan().await;
-    // The rescue annotation locks out other operators. If this rescue failed without changing
-    // anything, restore the annotation's previous state.
-    if !matches!(result, Ok(Code::Success))
-        && rescue.history.is_read_only_so_far()
-        && let Err(error) =
-            annotation::restore(rescue.collector.kube(), &rescue.view.name, earlier_record).await
-    {
-        print(&fitted(&format!(
-            "Could not remove this rescue's annotation: {error}"
-        )));
+    if !matches!(result, Ok(Code::Success)) {
+        rescue.unlock(earlier_record).await;
     }
     for line in text::left_behind(&rescue.command_builder()) {
         print(&line);
@@ -212,6 +204,9 @@ impl Rescue<'_> {
                     let is_read_only = step.action.is_read_only();
                     self.run_step(step, &mut signals).await;
                     self.store_emptied().await;
+                    if self.history.is_disconnected() {
+                        return Ok(self.report_disconnect());
+                    }
                     // On a signal, stop here only if the step was read-only. After a change,
                     // collect one more view first, to report what the rescue leaves behind.
                     if is_read_only && signals.was_received() {
@@ -247,6 +242,25 @@ impl Rescue<'_> {
         }
     }
 
+    /// Lets other operators resume an unfinished rescue. If this run has changed nothing, restores
+    /// the annotation to `earlier_record`. Keeps the lock while a command may still be running.
+    async fn unlock(&self, earlier_record: Option<RescueRecord>) {
+        let (kube, name) = (self.collector.kube(), &self.view.name);
+        let result = if self.history.is_read_only_so_far() {
+            annotation::restore(kube, name, earlier_record).await
+        } else if self.history.is_last_result_known() {
+            annotation::release(kube, name).await
+        } else {
+            Ok(())
+        };
+        if let Err(error) = result {
+            (self.print)(&fitted(&format!(
+                "Could not release this rescue's lock, so other operators have to wait until it \
+                 expires: {error}"
+            )));
+        }
+    }
+
     /// Stores newly emptied servers in the annotation immediately, because this process can be
     /// killed before its next step. After a failure, the next call retries.
     async fn store_emptied(&self) {
@@ -269,8 +283,16 @@ impl Rescue<'_> {
         Code::TryAgain
     }
 
+    fn report_disconnect(&self) -> Code {
+        (self.print)(&fitted(text::DISCONNECTED));
+        if !self.history.has_restored() {
+            (self.print)("Run the same command to resume.");
+        }
+        Code::Unavailable
+    }
+
     /// Runs a step's commands, and records the result. After a failure, only cleanup commands run.
-    /// A failed cleanup or GitOps pause does not fail the step.
+    /// A failed cleanup or GitOps pause fails the step only if the connection was lost.
     async fn run_step(&mut self, step: RescueStep, signals: &mut InterruptSignals) {
         let commands = self.command_builder().of(&step.action).unwrap_or_default();
         (self.print)(&text::step(
@@ -289,13 +311,26 @@ impl Rescue<'_> {
             }
             if let Err(error) = self.run_command(command, signals).await {
                 (self.print)(&wrapped(&format!("   failed: {}", error.message), "     "));
-                if !matches!(
+                let is_optional = matches!(
                     command,
                     StepCommand::PauseGitOps(_) | StepCommand::CleanUp(_)
-                ) {
+                );
+                if !is_optional || error.kind == ActionErrorKind::Disconnected {
                     step_error = Some(error);
                 }
             }
+        }
+        // Not every error shows that the connection was lost: a tunnel to an agent just closes. A
+        // restore keeps its kind, which has its own advice.
+        if let Some(error) = &mut step_error
+            && !matches!(
+                error.kind,
+                ActionErrorKind::Disconnected | ActionErrorKind::RestoreSent
+            )
+            && !(step.action.is_read_only() && signals.was_received())
+            && !self.collector.kube().is_reachable().await
+        {
+            error.kind = ActionErrorKind::Disconnected;
         }
         let step_error = step_error.or_else(|| self.inspect_saved_logs(&commands).err());
         if step.action == Action::Restore && step_error.is_none() {
@@ -357,7 +392,7 @@ impl Rescue<'_> {
             sleep(COLLECT_INTERVAL).await;
         }
         self.view = loop {
-            match self.collector.collect().await {
+            match self.collector.collect_for_rescue().await {
                 Ok(view) => break view,
                 Err(failure) if retry_start.elapsed() > API_TIMEOUT || signals.was_received() => {
                     return Err(failure);

@@ -5,6 +5,7 @@ use super::annotation::OtherRescue;
 use super::commands::{CommandBuilder, StepCommand};
 use super::gitops::GitOpsController;
 use super::history::{RescueHistory, RescueRequest};
+use super::rules::data_to_delete;
 use convene_doctor::checks::{Check, Finding, Problem, causes};
 use convene_doctor::cluster::{PodState, View, names};
 use convene_doctor::kubectl::quoted;
@@ -17,6 +18,8 @@ pub const RESTORE_HINT: &str = "To turn it into a snapshot, see docs/recovery.md
 /// The last line of a rescue that stops after its restore.
 pub const RESTORED: &str =
     "\nThe snapshot is restored. To finish, run the command without --restore";
+pub const DISCONNECTED: &str = "\nThe connection to Kubernetes failed or timed out, so the result \
+    of this step is unknown. Its command may still be running.";
 pub const SLOW_RESTORE_HINT: &str = "   The restore is still running. Look for \"snapshot restore \
     progress\" in the servers' logs. While the percentage grows, wait. If a server keeps logging \
     100%, it is deadlocked: see docs/recovery.md#a-restore-deadlocks-a-server";
@@ -346,9 +349,9 @@ pub fn prevention_advice(commands: &CommandBuilder, replicas_before: usize) -> O
         (
             !view.outside_replica_range.is_empty(),
             format!(
-                "if no data is missing, delete the PVCs of {} before you scale up: their stale \
-                 data could elect a second leader",
-                names(&view.outside_replica_range)
+                "if no data is missing, delete {} before you scale up: their stale data could \
+                 elect a second leader",
+                data_to_delete(view, &Vec::from_iter(&view.outside_replica_range))
             ),
         ),
     ];

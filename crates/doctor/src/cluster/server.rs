@@ -81,6 +81,9 @@ pub struct Server {
     pub disk_wait_seconds: Option<u64>,
     /// Whether the Raft log is stalled behind the leader's. Only `doctor` checks this.
     pub is_stalled: bool,
+    /// Whether the Pod [`Self::rescue_helper`] mounts this server's volume. Only `rescue` checks
+    /// this.
+    pub has_rescue_helper: bool,
 
     // These objects are used for checks and commands, never for deciding whether data is lost.
     pub pod: Option<Pod>,
@@ -90,6 +93,17 @@ pub struct Server {
     pub warning_events: Known<Vec<Event>>,
     /// The Pod's normal Events.
     pub normal_events: Vec<Event>,
+}
+
+/// A Consul server's Pod outside the StatefulSet that has the address or the name of a voter.
+#[derive(Debug, Clone, Default)]
+pub struct ExternalServer {
+    pub namespace: String,
+    pub server: Server,
+    /// The addresses of the Services that select the Pod.
+    pub service_addresses: Vec<IpAddr>,
+    /// Whether its readiness probe is convene's, which needs a leader.
+    pub has_convene_probe: bool,
 }
 
 /// Whether the Consul container is running. The strings describe why it is not.
@@ -297,6 +311,11 @@ impl Server {
             PodState::NodeUnreachable if self.is_terminating_on_ready_node() => "is terminating",
             _ => self.state.text(),
         }
+    }
+
+    /// The name of the Pod through which a rescue saves this server's data while it is stopped.
+    pub fn rescue_helper(&self) -> String {
+        format!("rescue-{}", self.name)
     }
 
     /// Whether the data outlives the Pod.

@@ -1,7 +1,7 @@
 //! [`View`], the point-in-time state of a cluster, which all checks and rescue rules read.
 
 use super::objects::Objects;
-use super::server::{PodState, Server};
+use super::server::{ExternalServer, PodState, Server};
 use crate::agent::AgentState;
 use crate::kubectl::Kubectl;
 use convene_pod::checks::{Mistake, pod_without_volume};
@@ -22,6 +22,9 @@ pub struct View {
     pub servers: Vec<Server>,
     /// Servers outside the replica range that still have a PVC or a Pod.
     pub outside_replica_range: Vec<Server>,
+    /// The Pods that may run voters outside this StatefulSet. Only `rescue` collects them, and only
+    /// while no server reports a leader.
+    pub external_servers: Vec<ExternalServer>,
     pub first_ordinal: u32,
     pub has_claim_templates: bool,
     /// Whether the cluster marker exists: the ConfigMap in which convene records that a cluster has
@@ -64,6 +67,10 @@ pub struct RescueRecord {
     /// The servers that the rescue has emptied or seen empty. Earlier versions omit this.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub emptied: BTreeSet<String>,
+    /// Whether the rescue has exited with no command in flight, so that another operator may resume
+    /// it. Earlier versions ignore this, and drop it when they take the lock.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub released: bool,
 }
 
 impl RescueRecord {

@@ -9,6 +9,7 @@ use crate::cluster::objects::Objects;
 use crate::cluster::other_pods::keep_if_relevant;
 use crate::cluster::{Claim, Known, RescueRecord, Rollout, Server, Storage, View};
 use convene_kubernetes::ownership::{MarkerOwnership, is_restart_lock};
+use convene_kubernetes::pod::{has_terminated, is_terminating};
 use convene_kubernetes::stateful_set::{lock_name, marker_name, ordinals};
 use convene_kubernetes::{Error, Kube};
 use futures_util::future::{OptionFuture, join_all, try_join_all};
@@ -206,6 +207,26 @@ async fn read_server(
         now,
     );
     Ok(())
+}
+
+/// Marks the servers whose volume is held by a helper Pod that a rescue has left behind. A Pod of
+/// that name that the StatefulSet does not own is someone else's.
+pub async fn find_rescue_helpers(kube: &Kube, view: &mut View) -> Result<(), Error> {
+    let owner_uid = &view.objects.metadata.uid.clone().unwrap_or_default();
+    try_join_all(view.all_servers_mut().map(async |server| {
+        let helper = match kube.get::<Pod>(&server.rescue_helper()).await {
+            Err(error) if error.is_forbidden() => None,
+            helper => helper?,
+        };
+        server.has_rescue_helper = helper.is_some_and(|pod| {
+            pod.owner_references().iter().any(|it| it.uid == *owner_uid)
+                && !is_terminating(&pod)
+                && !has_terminated(&pod)
+        });
+        Ok(())
+    }))
+    .await
+    .map(drop)
 }
 
 /// Returns the Events that match the field selector, oldest first.

@@ -20,6 +20,7 @@ use convene_doctor::cluster::{PodState, Server, Storage, Voter, names};
 use convene_doctor::kubectl::quoted;
 use convene_kubernetes::stateful_set::marker_name;
 use k8s_openapi::jiff::SignedDuration;
+use std::collections::BTreeSet;
 
 /// Makes the server with the newest log the only member, if there is no leader and no quorum.
 pub fn force_leader(situation: &Situation) -> RuleResult {
@@ -55,6 +56,7 @@ pub fn force_leader(situation: &Situation) -> RuleResult {
     if situation.has_majority(&voters) {
         return Ok(Vec::new());
     }
+    require_no_working_voter(situation, &voters)?;
     require_all_accounted_for(situation, chosen, &voters)?;
     require_restartable(chosen)?;
     if chosen.node_id.is_none() {
@@ -152,6 +154,27 @@ fn check_recovery(
     let (server, lost) = (chosen.name.clone(), lost.to_vec());
     let reason = format!("before moving data aside, check that `convene recover` accepts {server}");
     Some(Action::CheckRecovery { server, lost }.because(reason))
+}
+
+/// Fails if a voter outside the StatefulSet has a leader, even if it was declared lost. A forced
+/// leader would be the second one, and the writes to one of them would be lost.
+fn require_no_working_voter(situation: &Situation, voters: &[Voter]) -> Result<(), Blocker> {
+    let pods: BTreeSet<_> = voters
+        .iter()
+        .filter_map(|voter| situation.view.working_pod_of(voter))
+        .map(|pod| format!("{}/{}", pod.namespace, pod.server.name))
+        .collect();
+    if pods.is_empty() {
+        return Ok(());
+    }
+    Err(Blocker::needs_operator(
+        format!(
+            "these voters outside the StatefulSet are not lost, and have a leader: {}",
+            Vec::from_iter(pods).join(", ")
+        ),
+        "Forcing a second leader would lose writes. Restore the network between these Pods and \
+         this StatefulSet's.",
+    ))
 }
 
 /// Fails if a voter may be alive elsewhere, or if a server may have joined while `chosen` was down.

@@ -236,6 +236,7 @@ fn more_memory_advice(situation: &Situation, server: &Server) -> Option<String> 
     ))
 }
 
+/// Returns the error of the last attempt at `action`, unless its command never started.
 fn last_failure<'a>(situation: &Situation<'a>, action: &'a Action) -> Option<&'a ActionError> {
     situation
         .history
@@ -243,6 +244,7 @@ fn last_failure<'a>(situation: &Situation<'a>, action: &'a Action) -> Option<&'a
         .next_back()?
         .error
         .as_ref()
+        .filter(|error| error.kind != ActionErrorKind::NotStarted)
 }
 
 /// Whether the disk has room to copy the Raft data and recover the copy.

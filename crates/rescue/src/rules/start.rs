@@ -292,20 +292,31 @@ pub fn scale(situation: &Situation) -> RuleResult {
         "the StatefulSet's replica count excludes the voters {}",
         names(needed_voters.iter().copied())
     );
-    let non_voters_between = names(
-        non_voters
-            .into_iter()
-            .filter(|other| other.ordinal < last_voter.ordinal),
-    );
+    let non_voters_between: Vec<_> = non_voters
+        .into_iter()
+        .filter(|other| other.ordinal < last_voter.ordinal)
+        .collect();
     if !non_voters_between.is_empty() {
         let advice = format!(
-            "Scaling up would also start {non_voters_between}, whose data may be from an earlier \
-             cluster. Delete those PVCs first, if you do not need them."
+            "Scaling up would also start {}, whose data may be from an earlier cluster. If you do \
+             not need that data, first delete {}.",
+            names(non_voters_between.iter().copied()),
+            data_to_delete(view, &non_voters_between)
         );
         return Err(Blocker::needs_operator(problem, advice));
     }
     let step = Action::Scale(last_voter.ordinal - view.first_ordinal + 1).because(problem);
     Ok(vec![situation.with_start_risk(step, &names(needed_voters))])
+}
+
+/// Describes what to delete so that these servers start empty. That is never a shared PVC.
+pub fn data_to_delete(view: &View, servers: &[&Server]) -> String {
+    let names = names(servers.iter().copied());
+    if servers.iter().any(|it| view.objects.shares_claim(&it.name)) {
+        format!("only the data directories of {names} from the volume that the servers share")
+    } else {
+        format!("the PVCs of {names}")
+    }
 }
 
 /// Starts only the first server, whose Raft configuration then reveals the other voters.

@@ -1,5 +1,6 @@
 //! Tests when a leader is forced, and which server is chosen.
 
+mod external;
 mod fencing;
 mod new_cluster;
 

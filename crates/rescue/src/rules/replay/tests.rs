@@ -197,6 +197,10 @@ fn does_not_force_a_leader_if_recovering_a_copy_of_its_raft_log_failed() {
     for (kind, expected) in [
         (ActionErrorKind::Other, Err(Needs::Operator)),
         (
+            ActionErrorKind::NotStarted,
+            Ok((snapshot_from_log_copy(), Loss::Nothing)),
+        ),
+        (
             ActionErrorKind::NoSecondAgent,
             Ok((snapshot_running_agent(), Loss::DroppedAtStart)),
         ),

@@ -352,3 +352,25 @@ fn starts_no_helper_pod_for_a_read_write_once_pod_pvc() {
     let actions = outcome_of(&view, &lost(&[2])).unwrap();
     assert_eq!(actions.last(), Some(&Action::ReplaceDisk(name(2))));
 }
+
+#[test]
+fn advice_never_deletes_a_shared_pvc() {
+    let mut view = changed(healthy(3), |view| scale(view, 2));
+    let suggests_pvcs = |view: &View| {
+        let commands = CommandBuilder {
+            view,
+            request: &RescueRequest::default(),
+            history: &RescueHistory::default(),
+            directory: "saved".as_ref(),
+        };
+        let advice = crate::text::prevention_advice(&commands, 2).unwrap();
+        advice.contains("PVC")
+    };
+    assert!(suggests_pvcs(&view));
+    view.edit_json(|json| {
+        json["volumeClaimTemplates"] = json!([]);
+        json["template"]["spec"]["volumes"] =
+            json!([{"name": "data", "persistentVolumeClaim": {"claimName": "shared"}}]);
+    });
+    assert!(!suggests_pvcs(&view));
+}
