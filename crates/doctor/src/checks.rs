@@ -19,6 +19,7 @@ mod disks;
 mod exposure;
 mod foreign;
 mod gossip_keys;
+mod host_path;
 mod identity;
 mod liveness;
 mod log_search;

@@ -147,6 +147,11 @@ impl<'a> Agent<'a> {
         self.environment.get(name)
     }
 
+    /// Replaces each `$(NAME)` in `text` whose value the manifest shows.
+    pub(crate) fn expand(&self, text: &str) -> String {
+        self.environment.expand(text)
+    }
+
     /// Whether `envFrom` may set environment variables that the manifest does not show.
     pub fn has_hidden_variables(&self) -> bool {
         self.environment.is_partial

@@ -4,11 +4,13 @@
 //! A check must not fire if its outcome depends on something that the manifest does not show.
 
 mod dns;
+mod host_path;
 mod init;
 mod probes;
 mod problem;
 
 pub use dns::{discovers_by_api, may_wait_for_dns};
+pub use host_path::shared_host_path;
 pub use init::{bootstrap_forced, config_not_loaded, hides_config_from_init, init_mismatch};
 pub use probes::{
     checks_voter, convene_probe_port, liveness_probe, may_be_convenes_readiness, needs_leader,

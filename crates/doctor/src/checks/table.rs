@@ -3,9 +3,9 @@
 use super::check::{Check, CheckInput, CheckOutcome, Finding, OutageRelevance, Severity};
 use super::{
     Problem, agents, applications, auto_repair, backups, catalog, certificates, clients, crashes,
-    disks, exposure, foreign, identity, liveness, logs, manifests, mesh, name_collision, pods,
-    readiness, role_coverage, secrets, server_port, services, setup, tokens, wiring, wrong_answers,
-    zones,
+    disks, exposure, foreign, host_path, identity, liveness, logs, manifests, mesh, name_collision,
+    pods, readiness, role_coverage, secrets, server_port, services, setup, tokens, wiring,
+    wrong_answers, zones,
 };
 use crate::cluster::slow::SETTLE_TIME;
 use crate::cluster::{View, WriteAvailability};
@@ -72,6 +72,8 @@ checks! {
     VolumesOnOneNode Error Cause [VolumeNodeAffinity, Claims] disks::volumes_on_one_node,
         "The volumes of several servers are bound to the same node, but Pod anti-affinity \
          forbids the servers from sharing it.";
+    VolumeOfAnotherServer Error Cause [] host_path::swapped_directories,
+        "Servers have returned on each other's nodes, and refuse the data in the `hostPath` volume.";
     DataDiverged Error Cause [Agents, Token] disks::data_diverged,
         "A server has data that the leader lacks. This happens when a stale disk returns after a \
          recovery.";
@@ -110,13 +112,14 @@ checks! {
     ExpectUnknown Error Related [Logs, ContainerFiles] wiring::expect_unknown,
         "No server has `--expect` or `bootstrap_expect`, so no cluster forms.";
     QuorumLost Error Outage [Agents] agents::quorum_lost,
-        "Too few voters are reachable to elect a leader.";
+        "Too few voters are reachable to elect a leader.",
+        explained_by [VolumeOfAnotherServer];
     NoLeader Error Outage [Agents] agents::no_leader,
         "The servers do not agree on a leader, so Consul accepts no writes. They may be \
          starting, holding an election, or unable to reach each other.",
         explained_by [
             TwoClusters, QuorumLost, NotBootstrapped, VolumesEmpty, ClusterMarkerRefused,
-            NodeIdChanged, RaftLogMissing
+            NodeIdChanged, RaftLogMissing, VolumeOfAnotherServer
         ];
     NotBootstrapped Error Outage [Agents] agents::not_bootstrapped,
         "The servers are running, but have never bootstrapped a cluster.";
@@ -147,7 +150,7 @@ checks! {
          instead of bootstrapping a new cluster over them.";
     PodNotRunning Error Cause [Events] pods::not_running,
         "A server's Pod is missing or fails to start.",
-        explained_by [DataNotReadable, VolumesOnOneNode, OutOfMemory];
+        explained_by [DataNotReadable, VolumesOnOneNode, OutOfMemory, VolumeOfAnotherServer];
     PodNotDeleted Error Cause [] readiness::not_deleted,
         "A server's Pod is stuck in Terminating, so Kubernetes cannot create its replacement.";
     PodNotReady Error Related [] readiness::node_unreachable,
@@ -157,7 +160,7 @@ checks! {
         "A server has not been ready for over a minute, which is longer than a normal startup.",
         explained_by [
             DiskFull, LogSealed, NotStoring, CertificateRejected, ServerPortClosed, PodNotDeleted,
-            AuthorityEnds, RaftLogMissing
+            AuthorityEnds, RaftLogMissing, VolumeOfAnotherServer
         ];
     ProbePort Error Related [] manifests::probe_port,
         "The probes use a port that `convene run` does not listen on.";
@@ -265,6 +268,10 @@ checks! {
          just like three.";
     DataNotPersistent Warning Related [ContainerFiles] manifests::data_not_persistent,
         "The servers lose their data when their Pods are deleted.";
+    HostPath Warning NotUrgent [] host_path::shared_directory,
+        "The servers keep their data in a `hostPath` volume. If they return on each other's nodes, \
+         convene refuses to start them, which can cost the quorum.",
+        explained_by [VolumeOfAnotherServer];
     ClaimsDeleted Warning NotUrgent [] manifests::claims_deleted,
         "Kubernetes deletes the PVCs when the StatefulSet is scaled down or deleted.";
     ClaimsDeleted Warning NotUrgent [Claims] backups::backups_prunable,

@@ -22,6 +22,7 @@ const CASES: &[&[CheckCase]] = &[
     liveness::tests::CASES,
     exposure::tests::CASES,
     foreign::tests::CASES,
+    host_path::tests::CASES,
     identity::tests::CASES,
     logs::tests::CASES,
     manifests::tests::CASES,
@@ -88,7 +89,7 @@ fn every_fix_is_valid_shell_syntax() {
     for (_, finding) in faulty_views().flat_map(|view| findings(&view)) {
         for line in finding.fix.lines() {
             let command = line.trim_start_matches("# ");
-            if command.starts_with("kubectl") {
+            if command.starts_with("kubectl") || command.starts_with("echo") {
                 script += &format!("{command}\n");
                 assert!(!command.contains(" # "), "{command}");
             } else if !line.starts_with('#') {

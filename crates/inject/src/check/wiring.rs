@@ -58,6 +58,7 @@ fn doctor_checks(servers: &Servers) -> Vec<Mistake> {
         checks::bootstrap_forced(agent, replicas),
         checks::data_outside_volume(agent, spec),
         checks::data_not_persistent(agent, spec),
+        checks::shared_host_path(agent, spec, replicas),
         checks::variable_ignored(agent, &[]),
         headless_service,
         discovery.and(checks::host_network_dns(agent.pod)),

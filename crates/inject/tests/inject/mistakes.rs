@@ -279,3 +279,34 @@ fn servers_without_volumes_are_referred_to_the_guide() {
     assert_eq!(checks(&set), ["DataNotPersistent"]);
     assert!(warnings(&set)[0].contains("docs/statefulset.md#add-volumes"));
 }
+
+#[test]
+fn host_path_is_reported_unless_each_server_has_its_own_directory() {
+    let field = |name, path| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}});
+    let env = json!([
+        field("POD", "metadata.name"),
+        field("INDEX", "metadata.labels['apps.kubernetes.io/pod-index']"),
+        field("NODE", "spec.nodeName"),
+        {"name": "DIR", "value": "consul/$(POD)"},
+    ]);
+    for (replicas, sub_path, data_dir, expected) in [
+        (3, None, "/consul/data", true),
+        (3, Some("$(NODE)"), "/consul/data", true),
+        (3, Some("$(POD)"), "/consul/data", false),
+        (3, Some("server-$(INDEX)"), "/consul/data", false),
+        (3, Some("$(DIR)"), "/consul/data", false),
+        (3, None, "/consul/data/$(POD)", false),
+        (1, None, "/consul/data", false),
+    ] {
+        let set = stateful_set(&json!({
+            "args": ["agent", "-server", format!("-data-dir={data_dir}")],
+            "env": env,
+            "volumeMounts": [{"name": "host", "mountPath": "/consul/data", "subPathExpr": sub_path}],
+        }));
+        let volume = json!({"name": "host", "hostPath": {"path": "/srv/consul"}});
+        let mut set = with_pod_spec(set, json!({"volumes": [volume]}));
+        set["spec"]["replicas"] = json!(replicas);
+        let is_reported = checks(&set.to_string()).iter().any(|it| it == "HostPath");
+        assert_eq!(is_reported, expected, "{set}");
+    }
+}

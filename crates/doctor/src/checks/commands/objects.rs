@@ -27,6 +27,14 @@ pub fn publish_not_ready(view: &View, objects: &str) -> String {
     )
 }
 
+pub fn create(view: &View, object: &Value) -> String {
+    format!(
+        "echo {} | {}",
+        quoted_json(object),
+        kubectl(view, "create -f -")
+    )
+}
+
 pub fn edit(view: &View, object: &str) -> String {
     kubectl(view, &format!("edit {object}"))
 }

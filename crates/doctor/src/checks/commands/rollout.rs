@@ -1,6 +1,6 @@
 //! The commands that change the StatefulSet or replace its Pods.
 
-use super::{commented_out, kubectl, patch};
+use super::{commented_out, kubectl, patch, quoted_json};
 use crate::cluster::objects::dedicated_claim;
 use crate::cluster::{Server, View, WriteAvailability};
 use serde_json::{Value, json};
@@ -141,6 +141,30 @@ pub fn switch_to_parallel(view: &View) -> String {
     let get = kubectl(view, &format!("get {} -o yaml", view.stateful_set_ref()));
     let replace = kubectl(view, "replace --force --cascade=orphan -f -");
     format!("{get} | sed 's/Policy: OrderedReady/Policy: Parallel/' | {replace}")
+}
+
+/// Replaces a volume of the Pod template with a claim template for existing PersistentVolumes.
+/// That field is immutable, so this replaces the StatefulSet and its Pods.
+pub fn replace_volume_with_claims(view: &View, volume: &str) -> String {
+    let claim = json!({
+        "accessModes": ["ReadWriteOnce"], "storageClassName": "",
+        "resources": {"requests": {"storage": "1Gi"}},
+    });
+    let templates = &view.objects.stateful_set().volume_claim_templates;
+    let mut templates = Vec::from_iter(templates.iter().flatten().map(|it| json!(it)));
+    templates.push(json!({"metadata": {"name": volume}, "spec": claim}));
+    let change = quoted_json(&json!({"spec": {
+        "template": {"spec": {"volumes": [{"name": volume, "$patch": "delete"}]}},
+        "volumeClaimTemplates": templates,
+    }}));
+    let (object, file) = (view.stateful_set_ref(), format!("{}-local.yaml", view.name));
+    let write = format!("patch {object} --dry-run=client -o yaml -p {change} >{file}");
+    let replace = format!("replace --force --cascade=foreground -f {file}");
+    format!(
+        "{}\n# only once all of these PersistentVolumes exist. This restarts all servers\n# {}",
+        kubectl(view, &write),
+        kubectl(view, &replace)
+    )
 }
 
 /// Returns the command that deletes these Pods at once, or only a comment if the data would be lost

@@ -55,7 +55,12 @@ pub const CASES: &[CheckCase] = &[
     (
         "DataNotPersistent",
         |view| replace_pvc_with(view, json!({"name": "data", "ephemeral": {}})),
-        |view| replace_pvc_with(view, json!({"name": "data", "hostPath": {"path": "/data"}})),
+        |view| {
+            replace_pvc_with(
+                view,
+                json!({"name": "data", "nfs": {"server": "a", "path": "/"}}),
+            )
+        },
     ),
     (
         "DataNotPersistent",
