@@ -8,9 +8,49 @@ use super::commands::{self, commented_out};
 use super::pods::why_not_running;
 use crate::cluster::slow::SETTLE_TIME;
 use crate::cluster::{InitContainer, PodState, Server, View};
+use convene_kubernetes::pod::container_statuses;
 use k8s_openapi::jiff::SignedDuration;
 use kube::ResourceExt;
 use serde_json::json;
+
+/// How long a container may take to exit after SIGTERM.
+const EXIT_TIME: SignedDuration = SignedDuration::from_secs(10);
+/// How the kubelet, containerd and CRI-O reject `kubectl exec` in a container that has exited.
+const EXITED_ERRORS: [&str; 5] = [
+    "container not found",
+    "CONTAINER_EXITED",
+    "cannot exec in a stopped",
+    "no running task found",
+    "container is not created or running",
+];
+
+/// Finds the containers that keep a terminating Pod alive. Does not fire while the agent may still
+/// be running, as when it waits for another server, or after the grace period.
+pub fn sidecar_not_stopped(view: &View) -> Option<Finding> {
+    Finding::per_server(view, "pod", |server| {
+        let pod = server.pod.as_ref()?;
+        let overdue = past_grace_period(view, server).filter(SignedDuration::is_negative)?;
+        let grace_period = SignedDuration::from_secs(pod.metadata.deletion_grace_period_seconds?);
+        let (agent, sidecars): (Vec<_>, Vec<_>) = container_statuses(pod)
+            .filter(|status| status.state.iter().any(|state| state.running.is_some()))
+            .map(|status| status.name.as_str())
+            .partition(|name| *name == view.objects.container().name);
+        // The kubelet may not update the Pod's status until all containers have exited.
+        let exec_error = server.disk.why_unknown().unwrap_or_default();
+        let has_exited = agent.is_empty() || EXITED_ERRORS.iter().any(|it| exec_error.contains(it));
+        if !has_exited
+            || sidecars.is_empty()
+            || grace_period + overdue < EXIT_TIME
+            || server.state == PodState::NodeUnreachable
+        {
+            return None;
+        }
+        let details = format!("kept alive by the container {}", sidecars.join(" or "));
+        let fix = "make that container exit on SIGTERM. As PID 1, a shell or tail ignores the \
+                   signal unless it has a trap for it";
+        Some((details, fix.to_owned()))
+    })
+}
 
 pub fn not_deleted(view: &View) -> Option<Finding> {
     Finding::per_server(view, "pod", |server| {

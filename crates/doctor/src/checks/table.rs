@@ -252,6 +252,9 @@ checks! {
     Sidecar Warning Related [] mesh::intercepted,
         "A service mesh intercepts the servers' traffic. It accepts connections for a \
          server that is down, and can cut a server off from its peers or the Kubernetes API.";
+    SidecarNotStopped Warning Related [ContainerFiles] readiness::sidecar_not_stopped,
+        "A terminating server's agent has exited, but another container ignores SIGTERM. The server \
+         stays down until the grace period ends.";
     DeadVoter Warning NotUrgent [Token] agents::dead_voter,
         "A server is permanently lost, but still counts as a voter.";
     CatalogStale Warning NotUrgent [Token] catalog::stale_entries,

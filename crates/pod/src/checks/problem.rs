@@ -82,6 +82,7 @@ pub enum Problem {
     ServerService,
     ServiceNotAdvertised,
     Sidecar,
+    SidecarNotStopped,
     TokenMissing,
     TokenUnknown,
     TooFewServers,

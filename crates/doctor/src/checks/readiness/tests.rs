@@ -24,7 +24,47 @@ pub const CASES: &[CheckCase] = &[
         |view| set_node_status(view, "Unknown"),
         |view| set_node_status(view, "True"),
     ),
+    (
+        "SidecarNotStopped",
+        |view| terminate(view, 120, [false, true]),
+        |view| terminate(view, 120, [true, true]),
+    ),
 ];
+
+/// Deletes server 1, with a minute of its grace period left. `is_running` is the status of the
+/// agent's container and of a sidecar.
+fn terminate(view: &mut View, grace_period: u32, is_running: [bool; 2]) {
+    let statuses = ["consul", "shipper"]
+        .into_iter()
+        .zip(is_running)
+        .map(|(name, is_running)| {
+            let state = if is_running { "running" } else { "terminated" };
+            json!({"name": name, "state": {state: {}}})
+        });
+    let change = json!({
+        "metadata": {"deletionTimestamp": IN_A_MINUTE, "deletionGracePeriodSeconds": grace_period},
+        "status": {"containerStatuses": Vec::from_iter(statuses)},
+    });
+    patch_pod(view, 1, change);
+}
+
+#[test]
+fn sidecar_is_named_only_after_the_agent_has_exited() {
+    for (grace_period, is_running, exec_error, expected) in [
+        (120, [true, true], "container not found (\"consul\")", true),
+        (120, [true, true], "pods/exec is forbidden", false),
+        (120, [false, false], "", false),
+        (65, [false, true], "", false),
+    ] {
+        let mut view = example_cluster(3);
+        terminate(&mut view, grace_period, is_running);
+        view.servers[1].disk = Known::Unknown(exec_error.to_owned());
+        let is_named = findings(&view)
+            .iter()
+            .any(|(_, it)| it.message.contains("shipper"));
+        assert_eq!(is_named, expected, "{grace_period} {exec_error}");
+    }
+}
 
 fn set_deletion_deadline(view: &mut View, time: &str) {
     patch_pod(view, 1, json!({"metadata": {"deletionTimestamp": time}}));
