@@ -115,11 +115,11 @@ fn handle_parse_error(error: clap::Error, arguments: &[OsString], audience: Audi
 }
 
 fn print_error(failure: &Failure) {
-    let mut text = format!("error: {failure}");
+    let mut text = format!("{RED}error:{RED:#} {failure}");
     if std::io::stderr().is_terminal() {
         text = fitted(&text);
     }
-    let text = text.replacen("error:", &format!("{RED}error:{RED:#}"), 1);
+
     let _ = writeln!(anstream::stderr(), "{text}");
 }
 

@@ -3,15 +3,12 @@
 //! with 64 if the manifest cannot be read or parsed.
 
 use crate::cli::tools::InjectArgs;
-use clap::builder::styling::{AnsiColor, Style};
-use convene_inject::{Options, STEPS_HEADING, inject_with_options};
-use convene_report::terminal::{self, fitted};
-use convene_report::{Failure, Reason};
+
+use convene_inject::{Options, inject_with_options};
+use convene_report::{Failure, Reason, terminal};
 use std::io::{Error, ErrorKind, IsTerminal, Read, Write, stderr, stdin, stdout};
 use std::path::Path;
 use std::process::ExitCode;
-
-const HIGHLIGHT: Style = AnsiColor::Yellow.on_default().bold();
 
 pub(super) fn inject(args: &InjectArgs) -> Result<ExitCode, Failure> {
     terminal::wrap_for(stderr());
@@ -35,14 +32,7 @@ pub(super) fn inject(args: &InjectArgs) -> Result<ExitCode, Failure> {
         }
         _ => {}
     }
-    for line in fitted(&injected.report.join("\n")).lines() {
-        let style = if line == STEPS_HEADING {
-            HIGHLIGHT
-        } else {
-            Style::new()
-        };
-        let _ = writeln!(anstream::stderr(), "{style}{line}{style:#}");
-    }
+    let _ = writeln!(anstream::stderr(), "{}", injected.report.join("\n"));
     Ok(ExitCode::SUCCESS)
 }
 

@@ -5,7 +5,8 @@ use crate::checks::{Check, DoctorReport, Finding, Problem, Severity};
 use crate::cluster::{Server, View, WriteAvailability};
 use clap::builder::styling::{AnsiColor, Style};
 use convene_pod::Image;
-use convene_report::terminal::{fitted, wrapped};
+use convene_report::terminal::{self, fitted, terminal_columns, wrapped};
+use convene_report::{Advice, Layout};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -24,18 +25,24 @@ const YELLOW: Style = AnsiColor::Yellow.on_default().bold();
 
 /// Returns the status summary, headed by the context, namespace and StatefulSet.
 pub fn status_with_header(view: &View) -> String {
-    let context = view.kubectl.context.iter();
-    let context: String = context.map(|name| format!("context {name}   ")).collect();
-    let (namespace, name) = (&view.kubectl.namespace, &view.name);
-    let header = format!("{context}namespace {namespace}   statefulset {name}");
-    format!("{}\n{}", fitted(&header), status(view))
+    let mut parts = Vec::from_iter(
+        view.kubectl
+            .context
+            .iter()
+            .map(|it| format!("context {it}")),
+    );
+    parts.push(format!("namespace {}", view.kubectl.namespace));
+    parts.push(format!("statefulset {}", view.name));
+    let header = terminal::headline(&parts, terminal_columns());
+    format!("{header}\n{}", status(view))
 }
 
 /// Returns the status summary: whether Consul accepts writes, and one line per server.
 pub fn status(view: &View) -> String {
-    let (color, headline) = headline(view);
+    let (color, parts) = headline(view);
+    let headline = terminal::headline(&parts, terminal_columns());
     let rows: Vec<_> = view.all_servers().map(|server| row(view, server)).collect();
-    let mut text = format!("{color}{}{color:#}", fitted(&format!("● {headline}")));
+    let mut text = format!("{color}{headline}{color:#}");
     for cells in &rows {
         let mut line = "  ".to_owned();
         for (column, cell) in cells.iter().enumerate() {
@@ -50,8 +57,8 @@ pub fn status(view: &View) -> String {
     text
 }
 
-/// Returns the first line of the status summary, and its color.
-fn headline(view: &View) -> (Style, String) {
+/// Returns the color and the parts of the status summary's first line.
+fn headline(view: &View) -> (Style, Vec<String>) {
     match view.reported_writes() {
         WriteAvailability::Accepted => {
             let local_voters = view
@@ -73,34 +80,43 @@ fn headline(view: &View) -> (Style, String) {
                 }
                 _ => format!("{local_voters} of {} voters reachable", view.voters().len()),
             };
-            let text = format!("leader {leader}   {voters_text}   {tolerance}");
-            (GREEN, format!("Consul accepts writes   {text}"))
+            let state = "● Consul accepts writes".to_owned();
+            (
+                GREEN,
+                vec![state, format!("leader {leader}"), voters_text, tolerance],
+            )
         }
         WriteAvailability::Refused => {
-            let mut text = "Consul accepts NO writes   no leader".to_owned();
+            let mut parts = vec![
+                "● Consul accepts NO writes".to_owned(),
+                "no leader".to_owned(),
+            ];
             let voters = view.voters();
             if !voters.is_empty() {
                 let reachable_voters = view
                     .all_servers()
                     .filter(|server| voters.iter().any(|voter| voter.is(server)));
-                text += &format!(
-                    "   {} of {} voters reachable",
+                parts.push(format!(
+                    "{} of {} voters reachable",
                     reachable_voters.count(),
                     voters.len()
-                );
+                ));
             }
-            (RED, text)
+            (RED, parts)
         }
         WriteAvailability::SeveralLeaders => (
             RED,
-            format!(
-                "Do not write now: {} servers are leaders of separate clusters",
-                view.leaders().len()
-            ),
+            vec![
+                "● Do not write now".to_owned(),
+                format!(
+                    "{} servers are leaders of separate clusters",
+                    view.leaders().len()
+                ),
+            ],
         ),
         WriteAvailability::Unknown => (
             YELLOW,
-            "It is unknown whether Consul accepts writes".to_owned(),
+            vec!["● It is unknown whether Consul accepts writes".to_owned()],
         ),
     }
 }
@@ -182,19 +198,28 @@ fn lag(view: &View, server: &Server) -> Option<u64> {
 
 /// Formats a finding as a block of lines, because the commands in its fix are too long for a table.
 pub fn finding((check, finding): &(&Check, Finding)) -> String {
+    format!("{}{}", problem(check, finding), fix(&finding.fix))
+}
+
+fn problem(check: &Check, finding: &Finding) -> String {
     let (severity, color) = match check.severity {
         Severity::Error => ("ERROR", RED),
         Severity::Warning => ("WARNING", YELLOW),
     };
     let message = finding.message.replace('\n', "\n    ");
-    let title = fitted(&format!("{severity} {} {}", check.reason, finding.object));
-    let fix = fitted(&format!("\n{}", finding.fix).replace('\n', "\n         "));
+    let title = format!(
+        "{color}{severity}{color:#} {} {}",
+        check.reason, finding.object
+    );
     format!(
-        "{}\n{}\n    fix: {}\n",
-        title.replacen(severity, &format!("{color}{severity}{color:#}"), 1),
-        wrapped(&format!("    {message}"), "    "),
-        fix.trim_start(),
+        "{}\n{}\n",
+        fitted(&title),
+        wrapped(&format!("    {message}"), "    ")
     )
+}
+
+fn fix(advice: &Advice) -> String {
+    advice.render(Layout::Script("    fix: "), terminal_columns()) + "\n"
 }
 
 /// Returns what `convene doctor` prints.
@@ -218,7 +243,7 @@ pub fn report_json(view: &View, report: &DoctorReport) -> Value {
             "severity": check.severity,
             "object": finding.object,
             "message": finding.message,
-            "fix": finding.fix,
+            "fix": finding.fix.to_string(),
         })
     });
     json!({

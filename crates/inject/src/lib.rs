@@ -29,9 +29,9 @@ mod version;
 mod yaml;
 
 pub use options::{Options, SecretKey};
-pub use steps::STEPS_HEADING;
 
 use convene_report::Failure;
+use convene_report::terminal::fitted;
 use documents::Manifest;
 use plan::Plan;
 use read::Servers;
@@ -78,7 +78,7 @@ fn transform(text: &str, image: &str, options: &Options) -> Result<Injected, Fai
     let input: Vec<Value> = manifest.objects().cloned().collect();
     let config_maps = ConfigMaps::of(&input);
     let (mut report, mut summaries, mut rollouts) = (Vec::new(), Vec::new(), Vec::new());
-    let mut steps_by_set = Vec::new();
+    let mut steps = Vec::new();
     // Iterate in reverse, because inserting objects before a StatefulSet shifts later positions.
     for (position, set) in manifest.positions().into_iter().zip(&input).rev() {
         if set["kind"] != "StatefulSet" {
@@ -114,7 +114,7 @@ fn transform(text: &str, image: &str, options: &Options) -> Result<Injected, Fai
             lines.extend(texts.iter().map(|text| format!("{label} {text}")));
         }
         summaries.push(lines.join("\n  "));
-        steps_by_set.push((title, plan.steps));
+        steps.splice(..0, plan.steps);
     }
     report.reverse();
     report.extend(
@@ -145,15 +145,7 @@ fn transform(text: &str, image: &str, options: &Options) -> Result<Injected, Fai
     }
     // The warnings and steps come last, where they are seen.
     report.extend(summaries.into_iter().rev());
-    let (mut steps, has_several_sets) = (Vec::new(), steps_by_set.len() > 1);
-    for (title, own_steps) in steps_by_set.into_iter().rev() {
-        steps.extend(own_steps.into_iter().map(|mut step| {
-            if has_several_sets {
-                step.text = format!("{title}: {}", step.text);
-            }
-            step
-        }));
-    }
+    let mut report = Vec::from_iter(report.iter().map(|text| fitted(text)));
     steps.extend(rollouts::steps(&rollouts));
     report.extend(steps::list(steps));
     Ok(Injected { manifest, report })

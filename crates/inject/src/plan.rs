@@ -73,8 +73,9 @@ pub struct Plan {
     pub unwanted: Vec<Value>,
     /// The warnings about what the changes take away.
     pub warnings: Vec<String>,
-    /// What the user must do to apply the output.
+    /// The remarks that call for no change.
     pub notes: Vec<String>,
+    /// What the user must do to apply the output.
     pub steps: Vec<Step>,
 }
 

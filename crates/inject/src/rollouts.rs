@@ -35,10 +35,11 @@ pub fn steps(rollouts: &[Rollout]) -> Vec<Step> {
     if rollouts.is_empty() {
         return Vec::new();
     }
-    let backup = Step::new(
+    let backup = (
         StepOrder::Preparation,
         "If the servers are running, they will restart, so check them with `convene doctor` and \
-         save a snapshot: docs/statefulset.md#3-take-a-snapshot",
+         save a snapshot: docs/statefulset.md#3-take-a-snapshot"
+            .into(),
     );
     [backup]
         .into_iter()
@@ -68,6 +69,6 @@ fn sequence_step(rollouts: &[Rollout]) -> Option<Step> {
              the previous rollout is complete: docs/statefulset.md#4-apply",
             names.join(", ")
         );
-        Step::new(StepOrder::Apply, text)
+        (StepOrder::Apply, text.into())
     })
 }

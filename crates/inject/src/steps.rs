@@ -1,15 +1,10 @@
 //! The numbered steps with which the report ends.
 
-/// The line that introduces the steps.
-pub const STEPS_HEADING: &str = "Before you apply:";
+use convene_report::terminal::{heading, terminal_columns};
+use convene_report::{Advice, Layout};
 
 /// Something that the user must do, and that the manifest does not show.
-#[derive(Debug, Clone)]
-pub struct Step {
-    pub order: StepOrder,
-    pub text: String,
-    pub command: Option<String>,
-}
+pub type Step = (StepOrder, Advice);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StepOrder {
@@ -20,35 +15,15 @@ pub enum StepOrder {
     AfterApply,
 }
 
-impl Step {
-    pub fn new(order: StepOrder, text: impl Into<String>) -> Self {
-        Self {
-            order,
-            text: text.into(),
-            command: None,
-        }
-    }
-
-    pub fn with_command(self, command: String) -> Self {
-        Self {
-            command: Some(command),
-            ..self
-        }
-    }
-}
-
-/// Formats the steps in their order, with each command on a line of its own.
+/// Formats the steps in their order.
 pub fn list(mut steps: Vec<Step>) -> Option<String> {
     if steps.is_empty() {
         return None;
     }
-    steps.sort_by_key(|step| step.order);
-    let mut lines = vec![format!("\n{STEPS_HEADING}")];
-    for (number, step) in (1..).zip(steps) {
-        lines.push(match step.command {
-            Some(command) => format!("  {number}. {}:\n       {command}", step.text),
-            None => format!("  {number}. {}", step.text),
-        });
+    steps.sort_by_key(|(order, _)| *order);
+    let mut lines = vec![format!("\n{}", heading("Before you apply:"))];
+    for (number, (_, advice)) in (1..).zip(steps) {
+        lines.push(advice.render(Layout::Item(number), terminal_columns()));
     }
     Some(lines.join("\n"))
 }

@@ -1,6 +1,8 @@
 //! Fits the output of `inject`, `doctor` and `rescue` to the terminal. Output that goes to a pipe
 //! or a file does not depend on the terminal.
 
+use anstream::adapter::strip_str;
+use clap::builder::styling::{AnsiColor, Style};
 use std::io::{IsTerminal, Write, stderr};
 use std::os::fd::AsFd;
 use std::sync::OnceLock;
@@ -10,8 +12,9 @@ use terminal_size::{Width, terminal_size_of};
 pub const MAX_COLUMNS: usize = 100;
 /// Moves the cursor to the start of the line and clears it.
 const CLEAR_LINE: &str = "\r\x1b[K";
-/// A line that has one of these outside of backticks is a command.
-const COMMAND_WORDS: [&str; 4] = ["kubectl ", "helm ", "openssl ", " --namespace="];
+const HEADING_STYLE: Style = AnsiColor::Yellow.on_default().bold();
+/// What separates the parts of a headline.
+const PART_GAP: &str = "   ";
 
 /// Unset unless the output goes to a terminal.
 static TERMINAL_COLUMNS: OnceLock<usize> = OnceLock::new();
@@ -29,9 +32,14 @@ fn width_of(terminal: impl AsFd) -> usize {
     })
 }
 
+/// Returns the terminal's width. `None` if the output does not go to a terminal.
+pub fn terminal_columns() -> Option<usize> {
+    TERMINAL_COLUMNS.get().copied()
+}
+
 /// Returns the width at which text is wrapped.
 pub fn columns() -> usize {
-    TERMINAL_COLUMNS.get().copied().unwrap_or(MAX_COLUMNS)
+    terminal_columns().unwrap_or(MAX_COLUMNS)
 }
 
 /// Wraps prose at [`columns`], also for a pipe. Continuation lines start with `indent`.
@@ -40,8 +48,19 @@ pub fn wrapped(text: &str, indent: &str) -> String {
     map_lines(text, |line| wrap(line, indent, columns(), keeps_code))
 }
 
-/// Wraps the prose in `text` only for a terminal. A command stays on one line, so that it can be
-/// copied, and a shell comment continues as a comment.
+/// Highlights the line that introduces what the user must do.
+pub fn heading(text: &str) -> String {
+    format!("{HEADING_STYLE}{}{HEADING_STYLE:#}", fitted(text))
+}
+
+/// Joins the parts of a headline. On a terminal, a line breaks only between them.
+pub fn headline(parts: &[String], columns: Option<usize>) -> String {
+    let parts = parts.iter().map(|part| format!("{part}{PART_GAP}"));
+    fill(parts, "  ", columns.unwrap_or(usize::MAX))
+}
+
+/// Wraps prose only for a terminal. A command belongs in backticks or in an
+/// [`Advice`](crate::Advice), where it stays whole.
 pub fn fitted(text: &str) -> String {
     match TERMINAL_COLUMNS.get() {
         Some(columns) => map_lines(text, |line| fit(line, *columns)),
@@ -54,40 +73,39 @@ fn map_lines(text: &str, change: impl Fn(&str) -> String) -> String {
 }
 
 fn fit(line: &str, columns: usize) -> String {
-    let mut outside_backticks = line.split('`').step_by(2);
-    if outside_backticks.any(|text| COMMAND_WORDS.iter().any(|word| text.contains(word))) {
-        return line.to_owned();
-    }
-    let text = line.trim_start();
-    let hanging = match text.split(' ').next().unwrap_or_default() {
-        "#" => "# ",
-        word if word.trim_start_matches(|it: char| it.is_ascii_digit()) == "." => "   ",
-        _ => "  ",
-    };
-    let indent = " ".repeat(line.len() - text.len()) + hanging;
+    let indent = " ".repeat(line.len() - line.trim_start().len() + 2);
     wrap(line, &indent, columns, true)
 }
 
 /// Wraps one line. With `keeps_code`, it never breaks between backticks.
-fn wrap(line: &str, indent: &str, columns: usize, keeps_code: bool) -> String {
-    let (mut lines, mut current, mut word) = (Vec::new(), String::new(), String::new());
+pub(crate) fn wrap(line: &str, indent: &str, columns: usize, keeps_code: bool) -> String {
+    let (mut words, mut word) = (Vec::new(), String::new());
     let mut pieces = line.split_inclusive(' ').peekable();
     // A stray backtick would keep the rest of the line together.
     let keeps_code = keeps_code && line.matches('`').count().is_multiple_of(2);
     while let Some(piece) = pieces.next() {
         word += piece;
         let is_in_code = keeps_code && !word.matches('`').count().is_multiple_of(2);
-        if is_in_code || pieces.peek() == Some(&" ") {
-            continue;
+        if !is_in_code && pieces.peek() != Some(&" ") {
+            words.push(std::mem::take(&mut word));
         }
-        let width = current.chars().count() + word.trim_end().chars().count();
-        if width > columns && !current.trim().is_empty() {
+    }
+    fill(words, indent, columns)
+}
+
+/// Distributes words, each with its trailing spaces, over lines.
+fn fill(words: impl IntoIterator<Item = String>, indent: &str, columns: usize) -> String {
+    let width = |text: &str| strip_str(text).flat_map(str::chars).count();
+    let (mut lines, mut current) = (Vec::new(), String::new());
+    for word in words {
+        // A line keeps its first word, even after an indent or a comment sign.
+        if width(&current) + width(word.trim_end()) > columns && current.len() > indent.len() {
             lines.push(current.trim_end().to_owned());
             indent.clone_into(&mut current);
         }
-        current += &std::mem::take(&mut word);
+        current += &word;
     }
-    lines.push(current + &word);
+    lines.push(current.trim_end().to_owned());
     lines.join("\n")
 }
 
@@ -124,18 +142,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn prose_is_wrapped_and_commands_stay_whole() {
+    fn headline_breaks_between_its_parts() {
+        let parts = ["a b", "c d", "e f g"].map(str::to_owned);
+        assert_eq!(headline(&parts, Some(14)), "a b   c d\n  e f g");
+        assert_eq!(headline(&parts, None), "a b   c d   e f g");
+    }
+
+    #[test]
+    fn prose_is_wrapped_and_code_stays_whole() {
         #[rustfmt::skip]
         let cases = [
             ("  - one two three four", "  - one two\n    three\n    four"),
-            ("  1. one two three", "  1. one two\n     three"),
-            (" # one two three four", " # one two\n # three\n # four"),
+            ("\x1b[1mone\x1b[0m two three", "\x1b[1mone\x1b[0m two\n  three"),
             ("padded   cell   next", "padded\n  cell\n  next"),
             ("run `kubectl get pods` now", "run\n  `kubectl get pods`\n  now"),
             ("one ` two three four", "one ` two\n  three four"),
-            ("  kubectl -n a get pods", "  kubectl -n a get pods"),
-            ("# kubectl -n a delete pvc", "# kubectl -n a delete pvc"),
-            ("./convene rescue --namespace=a b", "./convene rescue --namespace=a b"),
+            ("kubectl timed out", "kubectl\n  timed out"),
         ];
         for (line, expected) in cases {
             assert_eq!(fit(line, 12), expected);

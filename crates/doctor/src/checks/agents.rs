@@ -12,6 +12,7 @@ use convene_consul::Version;
 use convene_consul::log::LogPattern;
 use convene_consul::quorum::{is_majority, quorum_size};
 use convene_pod::Form;
+use convene_report::{Advice, advice};
 use std::collections::BTreeSet;
 
 /// Consul versions that close idle connections between agents after a few seconds, so that the next
@@ -80,10 +81,10 @@ pub fn no_leader(view: &View) -> Option<Finding> {
         return None;
     }
     if has_not_formed(view) {
-        let fix = format!(
-            "# fix any findings above first. Otherwise wait 30 s, and then read the log\n{}",
+        let fix = advice![
+            "fix any findings above first. Otherwise wait 30 s, and then read the log",
             commands::logs(view, &view.servers.first()?.name)
-        );
+        ];
         return Some(Finding::for_stateful_set(
             view,
             "no cluster has formed yet",
@@ -105,13 +106,15 @@ pub fn no_leader(view: &View) -> Option<Finding> {
 pub fn writes_hang(view: &View) -> Option<Finding> {
     let (leader, _) = view.agents().find(|(_, agent)| agent.are_writes_hung)?;
     let name = &leader.name;
-    let fix = format!(
-        "# if a restore is running, wait while its progress grows in the log of the leader\n{}\n\
-         # if it stays at 100%, restart {name} and restore again: \
-         docs/recovery.md#a-restore-deadlocks-a-server\n\
-         # without a restore, check the disks: docs/runbook.md#a-disk-hangs",
-        commands::logs(view, name)
-    );
+    let fix = advice![
+        "if a restore is running, wait while its progress grows in the log of the leader",
+        commands::logs(view, name),
+        format!(
+            "if it stays at 100%, restart {name} and restore again: \
+             docs/recovery.md#a-restore-deadlocks-a-server"
+        ),
+        "without a restore, check the disks: docs/runbook.md#a-disk-hangs"
+    ];
     let details = format!("a test write on {name} timed out twice");
     Some(Finding::new(format!("pod/{name}"), details, fix))
 }
@@ -195,10 +198,10 @@ pub fn not_bootstrapped(view: &View) -> Option<Finding> {
     let error = server_join_error(view, |line| LogPattern::JoinFailed.matches(line));
     let (reachable, error) = (view.agents().count(), error.unwrap_or_default());
     if reachable == replicas && error.is_empty() && have_never_joined(view) {
-        let fix = format!(
-            "# this joins them. Also set retry_join, so that they find each other after a restart\n{}",
+        let fix = advice![
+            "this joins them. Also set retry_join, so that they find each other after a restart",
             commands::rescue(view)
-        );
+        ];
         let details = "the servers are not in the same gossip pool, and have logged no failed join";
         return Some(Finding::for_stateful_set(view, details, fix));
     }
@@ -210,7 +213,7 @@ pub fn not_bootstrapped(view: &View) -> Option<Finding> {
     Some(Finding::for_stateful_set(
         view,
         format!("{reachable} of {replicas} servers are reachable. {error}"),
-        format!("# {hint}\n{}", commands::logs(view, &server.name)),
+        advice![hint, commands::logs(view, &server.name)],
     ))
 }
 
@@ -278,7 +281,7 @@ pub fn dead_voter(view: &View) -> Option<Finding> {
         });
     }
     (agent.raft.is_some() && !fix.is_empty())
-        .then(|| Finding::for_stateful_set(view, details.join(", "), fix.join("\n")))
+        .then(|| Finding::for_stateful_set(view, details.join(", "), Advice::from_iter(fix)))
 }
 
 /// Finds non-voters whose node ID no live member has. Reports nothing while a server of the
@@ -300,7 +303,8 @@ pub fn dead_non_voter(view: &View) -> Option<Finding> {
         })
         .map(|peer| (peer.address.as_str(), commands::remove_peer(view, &peer.id)))
         .unzip();
-    (!fix.is_empty()).then(|| Finding::for_stateful_set(view, addresses.join(", "), fix.join("\n")))
+    (!fix.is_empty())
+        .then(|| Finding::for_stateful_set(view, addresses.join(", "), Advice::from_iter(fix)))
 }
 
 /// Finds a cluster that has a leader, but fewer voters than servers.
@@ -315,11 +319,11 @@ pub fn voter_missing(view: &View) -> Option<Finding> {
     let fix = if voter_count + slow_servers.len() >= view.servers.len() {
         commands::wait_for_pods(view, &slow_servers)
     } else {
-        format!(
-            "# check again in 25 s: a server that has just joined is not promoted to voter \
-             immediately\n{}",
+        advice![
+            "check again in 25 s: a server that has just joined is not promoted to voter \
+             immediately",
             commands::rescue(view)
-        )
+        ]
     };
     // `PodNotRunning` has the fix for a rollout that is stuck on a crashing Pod.
     let blocking = view.server_names_where(|it| blocks_rollout(view, it) && !view.votes(it));
@@ -347,10 +351,10 @@ fn pruned_servers(view: &View) -> Option<Finding> {
         is_pruned.then(|| {
             let details = "is running, but the leader has it in neither gossip nor Raft, as after \
                            `consul force-leave -prune`";
-            let fix = format!(
-                "# its container then restarts, and the server joins again\n{}",
+            let fix = advice![
+                "its container then restarts, and the server joins again",
                 commands::leave(view, &server.name)
-            );
+            ];
             (details.to_owned(), fix)
         })
     })
@@ -404,7 +408,7 @@ pub fn consul_too_old(view: &View) -> Option<Finding> {
     Finding::per_server(view, "pod", |server| {
         let version = Version::parse(server.version()?)?;
         (server.uses_convene() && !version.is_supported())
-            .then(|| (format!("runs Consul {version}"), fix.clone()))
+            .then(|| (format!("runs Consul {version}"), fix.as_str().into()))
     })
 }
 
@@ -421,8 +425,10 @@ pub fn writes_fail(view: &View) -> Option<Finding> {
         "Consul {} closes idle connections between agents after {}",
         runtime_config.version, runtime_config.handshake_timeout
     );
-    let fix = "add this to the configuration of all servers, and restart them: \
-               limits { rpc_handshake_timeout = \"0s\" }";
+    let fix = advice![
+        "add this to the configuration of all servers, and restart them",
+        Advice::example(r#"limits { rpc_handshake_timeout = "0s" }"#)
+    ];
     Some(Finding::for_stateful_set(view, details, fix))
 }
 

@@ -6,6 +6,7 @@ use crate::cluster::View;
 use crate::cluster::other_pods::{has_service_annotation, runs_sync};
 use crate::cluster::slow::{SETTLE_TIME, has_failed_to_start};
 use convene_kubernetes::pod::{container_statuses, has_terminated, is_ready};
+use convene_report::advice;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use std::collections::BTreeSet;
@@ -54,13 +55,13 @@ pub fn not_synced(view: &View) -> Option<Finding> {
     let details =
         format!("{count} Pods may not be registered in Consul, such as {namespace}/{name}");
     let fix = match active_pods().find(|pod| runs_sync(pod) && node_of(pod) == node_of(example)) {
-        Some(pod) => format!(
-            "# find out why the Pod that registers them is not Ready\n{}",
+        Some(pod) => advice![
+            "find out why the Pod that registers them is not Ready",
             commands::describe_client(view, &pod.namespace().unwrap_or_default(), &pod.name_any())
-        ),
+        ],
         None => "run clients with deploy/components/sync on these nodes. If the nodes are \
                  tainted or full, give the client DaemonSet a toleration or a PriorityClass"
-            .to_owned(),
+            .into(),
     };
     Some(Finding::new(Vec::from_iter(nodes).join(" "), details, fix))
 }

@@ -25,9 +25,9 @@ pub fn disabled(view: &View) -> Option<Finding> {
             )),
             (None, Some(false)) => Some((
                 "disabled by --auto-repair or CONVENE_AUTO_REPAIR".to_owned(),
-                "# remove the flag or the environment variable from your manifest. With the Helm \
+                "remove the flag or the environment variable from your manifest. With the Helm \
                  chart of convene, set autoRepair.enabled=true"
-                    .to_owned(),
+                    .into(),
             )),
             _ => None,
         }

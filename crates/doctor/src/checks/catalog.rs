@@ -3,6 +3,7 @@
 use super::check::Finding;
 use super::commands;
 use crate::cluster::View;
+use convene_report::advice;
 
 /// Finds servers whose name the leader's catalog lists with another node ID. Consul never replaces
 /// such an entry while its last health check was passing. A server that has just started may still
@@ -15,10 +16,10 @@ pub fn stale_entries(view: &View) -> Option<Finding> {
         if entry.id.is_empty() || entry.id == *id || view.has_changed_recently(server) {
             return None;
         }
-        let fix = format!(
-            "# each server registers again within two minutes\n{}",
+        let fix = advice![
+            "each server registers again within two minutes",
             commands::deregister(view, &entry.node)
-        );
+        ];
         Some((
             format!("listed at {} with the node ID {}", entry.address, entry.id),
             fix,
@@ -54,7 +55,7 @@ pub(super) mod tests {
     fn fix_deregisters_only_the_stale_name_and_passes_a_token_on_stdin() {
         let mut view = example_cluster(3);
         list(&mut view, "consul-server-1", "earlier");
-        let fix = |view: &View| super::stale_entries(view).unwrap().fix;
+        let fix = |view: &View| super::stale_entries(view).unwrap().fix.to_string();
         assert_eq!(fix(&view).matches("/catalog/deregister").count(), 1);
         assert!(fix(&view).ends_with(r#"'{"Node":"consul-server-1"}'"#));
         assert!(!fix(&view).contains("/dev/stdin"));

@@ -8,7 +8,7 @@ use crate::cluster::{Server, View, names};
 use convene_consul::log::{LogPattern, sender_ip};
 use convene_network::certificate::{CA_EXPIRY_WARNING, REISSUE_COMMAND, REISSUE_PRECAUTION};
 use convene_pod::volumes::mount_at;
-use convene_report::Reason;
+use convene_report::{Advice, Reason, advice};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -45,30 +45,25 @@ pub fn certificate_rejected(view: &View) -> Option<Finding> {
         return None;
     }
     let fix = if view.objects.consul_secure_pod.is_some() {
-        let delete_command = commands::delete(
-            view,
-            "secret -l app.kubernetes.io/managed-by=consul-secure \
-             --field-selector metadata.name=consul-server-tls",
-        );
-        format!(
-            "# if you manage the Secret consul-server-tls yourself, put a valid certificate into \
-             it\n\
-             # otherwise consul-secure issues a new certificate within a minute, and the servers \
-             reload it\n\
-             {delete_command}\n\
-             # if this does not help, check what consul-secure is waiting for\n{}",
+        advice![
+            "if you manage the Secret consul-server-tls yourself, put a valid certificate into it",
+            "otherwise consul-secure issues a new certificate within a minute, and the servers \
+             reload it",
+            commands::delete_server_certificate(view),
+            "if this does not help, check what consul-secure is waiting for",
             commands::consul_secure_logs(view)
-        )
+        ]
     } else {
         let suspects = servers_with_suspect_certificate(view);
-        format!(
-            "# put a valid certificate into {}, signed by a CA that all servers trust. If you \
-             have the CA files, create one with: {}\n\
-             {}",
-            certificate_locations(view, &suspects),
+        advice![
+            format!(
+                "put a valid certificate into {}, signed by a CA that all servers trust. If you \
+                 have the CA files, create one with:",
+                certificate_locations(view, &suspects)
+            ),
             create_certificate_command(view),
             load_certificate_fix(view, &suspects)
-        )
+        ]
     };
     Some(Finding::for_stateful_set(view, details.join("\n"), fix))
 }
@@ -87,21 +82,21 @@ pub fn certificate_unsupported(view: &View) -> Option<Finding> {
     if servers.is_empty() {
         return None;
     }
-    let fix = format!(
-        "# reissue each certificate with the same CA, key and names. This needs OpenSSL 3\n\
-         {REISSUE_COMMAND}\n\
-         # {REISSUE_PRECAUTION}\n\
-         # put new.pem into {}\n{}",
-        certificate_locations(view, &servers),
-        if has_sub_path(view, &servers) {
-            format!(
-                "# the kubelet never updates a subPath mount\n{}",
-                commands::delete_pods(view, &servers)
-            )
-        } else {
-            reload_fix(view)
-        }
-    );
+    let load = if has_sub_path(view, &servers) {
+        advice![
+            "the kubelet never updates a subPath mount",
+            commands::delete_pods(view, &servers)
+        ]
+    } else {
+        reload_fix(view)
+    };
+    let fix = advice![
+        "reissue each certificate with the same CA, key and names. This needs OpenSSL 3",
+        Advice::command(REISSUE_COMMAND),
+        REISSUE_PRECAUTION,
+        format!("put new.pem into {}", certificate_locations(view, &servers)),
+        load
+    ];
     Some(Finding::for_stateful_set(view, details.join("\n"), fix))
 }
 
@@ -112,11 +107,13 @@ pub fn tls_files_unusable(view: &View) -> Option<Finding> {
         return None;
     }
     let (servers, details) = diagnosed_by_servers(view, Reason::CertificateUnusable)?;
-    let fix = format!(
-        "# before any server restarts, correct {}, its key or the CA file\n{}",
-        certificate_locations(view, &servers),
+    let fix = advice![
+        format!(
+            "before any server restarts, correct {}, its key or the CA file",
+            certificate_locations(view, &servers)
+        ),
         load_certificate_fix(view, &servers)
-    );
+    ];
     Some(Finding::for_stateful_set(view, details, fix))
 }
 
@@ -137,28 +134,28 @@ fn is_from_a_server(view: &View, line: &str) -> bool {
 
 /// Returns the steps that make the servers present a renewed certificate. All of them must, because
 /// a running server keeps its old one, and a restarted server cannot join while they do.
-fn load_certificate_fix(view: &View, suspects: &[&Server]) -> String {
+fn load_certificate_fix(view: &View, suspects: &[&Server]) -> Advice {
     if has_sub_path(view, suspects) {
-        return format!(
-            "# then restart these servers, because the kubelet never updates a subPath mount. Writes \
-             can pause until they are back\n{}",
+        return advice![
+            "then restart these servers, because the kubelet never updates a subPath mount. Writes \
+             can pause until they are back",
             commands::delete_together(view, suspects)
-        );
+        ];
     }
     reload_fix(view)
 }
 
 /// Returns the steps that reload every server's certificate without a restart.
-fn reload_fix(view: &View) -> String {
+fn reload_fix(view: &View) -> Advice {
     let reloads = view
         .servers
         .iter()
         .map(|it| commands::reload(view, &it.name));
-    format!(
-        "# wait two minutes for the kubelet to update that file. Then reload every server, \
-         or restart it if its image has no pidof\n{}",
-        Vec::from_iter(reloads).join("\n")
-    )
+    advice![
+        "wait two minutes for the kubelet to update that file. Then reload every server, or \
+         restart it if its image has no pidof",
+        Advice::from_iter(reloads)
+    ]
 }
 
 /// Whether any of these servers mounts its certificate with a `subPath`.
@@ -175,7 +172,7 @@ fn certificate_file(server: &Server) -> Option<&Path> {
 
 /// Returns the command that issues a certificate for the servers' datacenter and domain. It names
 /// the CA files, because Consul would otherwise derive their names from the domain.
-fn create_certificate_command(view: &View) -> String {
+fn create_certificate_command(view: &View) -> Advice {
     let name = view
         .servers
         .iter()
@@ -188,9 +185,9 @@ fn create_certificate_command(view: &View) -> String {
     let (datacenter, domain) = name
         .and_then(|name| name.strip_prefix("server.")?.split_once('.'))
         .unwrap_or(("DATACENTER", "DOMAIN"));
-    format!(
+    Advice::example(format!(
         "consul tls cert create -server -dc={datacenter} -domain={domain} -ca=CA_FILE -key=CA_KEY_FILE"
-    )
+    ))
 }
 
 /// Returns the servers whose certificates may be invalid: those with an expired certificate or
@@ -263,7 +260,7 @@ pub fn certificate_expiring(view: &View) -> Option<Finding> {
             certificate_locations(view, &[server])
         );
         (expiry.duration_since(view.now) < warning_period)
-            .then(|| (format!("it expires at {expiry}"), fix))
+            .then(|| (format!("it expires at {expiry}"), fix.into()))
     })
 }
 
@@ -281,17 +278,19 @@ pub fn ca_expired(view: &View) -> Option<Finding> {
     let expiry = earliest_ca_expiry(view).filter(|expiry| *expiry < view.now)?;
     let fix = if view.objects.consul_secure_pod.is_some() {
         "rotate the CA, without the first rollout: docs/security.md#if-the-ca-has-already-expired"
-            .to_owned()
+            .into()
     } else {
         let servers = Vec::from_iter(&view.servers);
-        format!(
-            "# create a new CA, and add it to the CA file of every agent and application: \
-             consul tls ca create\n\
-             # put a certificate from the new CA into {}: {}\n{}",
-            certificate_locations(view, &servers),
+        advice![
+            "create a new CA, and add it to the CA file of every agent and application:",
+            Advice::example("consul tls ca create"),
+            format!(
+                "put a certificate from the new CA into {}:",
+                certificate_locations(view, &servers)
+            ),
             create_certificate_command(view),
             load_certificate_fix(view, &servers)
-        )
+        ]
     };
     let details = format!("it expired at {expiry}");
     Some(Finding::for_stateful_set(view, details, fix))
@@ -409,7 +408,7 @@ pub(super) mod tests {
     fn certificate_fix_reloads_every_server_and_blames_no_disk() {
         let view = after_one_restart();
         assert_eq!(reported_checks(&view), ["CertificateRejected"]);
-        let fix = findings(&view).remove(0).1.fix;
+        let fix = findings(&view).remove(0).1.fix.to_string();
         assert_eq!(fix.matches("kill -HUP").count(), 3, "{fix}");
         assert!(!fix.contains("delete pod"), "{fix}");
     }

@@ -4,7 +4,7 @@ use super::Problem;
 use super::log_search::merge_shared;
 use crate::cluster::{PodState, Server, View};
 use convene_pod::checks::may_get_token_from_script;
-use convene_report::Reason;
+use convene_report::{Advice, Reason};
 use serde::Serialize;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -39,8 +39,7 @@ pub struct Finding {
     /// The check's description, followed by details. A check function returns only the details,
     /// which may be empty, and [`Check::run`] prepends the description.
     pub message: String,
-    /// Shell commands or instructions, one per line.
-    pub fix: String,
+    pub fix: Advice,
     /// What `object`, `message` and `fix` were merged from. Empty unless the problem is one of
     /// individual servers.
     parts: Vec<ServerFinding>,
@@ -52,7 +51,7 @@ struct ServerFinding {
     server: String,
     object: String,
     details: String,
-    fix: String,
+    fix: Advice,
 }
 
 /// Whether a check has found its problem.
@@ -189,7 +188,7 @@ impl Finding {
     pub(super) fn new(
         object: impl Into<String>,
         details: impl Into<String>,
-        fix: impl Into<String>,
+        fix: impl Into<Advice>,
     ) -> Self {
         Self {
             object: object.into(),
@@ -203,7 +202,7 @@ impl Finding {
     pub(super) fn for_stateful_set(
         view: &View,
         details: impl Into<String>,
-        fix: impl Into<String>,
+        fix: impl Into<Advice>,
     ) -> Self {
         Self::new(view.stateful_set_ref(), details, fix)
     }
@@ -213,7 +212,7 @@ impl Finding {
     pub(super) fn per_server(
         view: &View,
         kind: &str,
-        find_problem: impl Fn(&Server) -> Option<(String, String)>,
+        find_problem: impl Fn(&Server) -> Option<(String, Advice)>,
     ) -> Option<Self> {
         let parts = view.servers.iter().filter_map(|server| {
             let (details, fix) = find_problem(server)?;
@@ -242,17 +241,16 @@ impl Finding {
         if parts.is_empty() {
             return None;
         }
-        // The fixes of several servers often have lines in common. Print those only once.
-        let mut fix_lines = Vec::new();
+        // The fixes of several servers often have steps in common. Print those only once.
+        let mut fix = Advice::default();
         for part in &parts {
-            let new_lines = Vec::from_iter(part.fix.lines().filter(|it| !fix_lines.contains(it)));
-            fix_lines.extend(new_lines);
+            fix.merge(part.fix.clone());
         }
         let details = parts.iter().map(|part| (&*part.server, &*part.details));
         Some(Self {
             object: Vec::from_iter(parts.iter().map(|part| &*part.object)).join(" "),
             message: merge_shared(details).join("\n"),
-            fix: fix_lines.join("\n"),
+            fix,
             parts,
         })
     }

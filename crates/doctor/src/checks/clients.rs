@@ -6,6 +6,7 @@ use super::manifests::cluster_size;
 use crate::cluster::View;
 use convene_kubernetes::pod::{container_statuses, has_terminated, is_terminating};
 use convene_pod::{Agent, agent_container, runs_consul};
+use convene_report::advice;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
@@ -47,11 +48,10 @@ pub fn clients_crash(view: &View) -> Option<Finding> {
         "crashing clients: {}, such as {namespace}/{name}",
         crashing_clients.len()
     );
-    let fix = format!(
-        "# the last log lines show the cause\n\
-         {}",
+    let fix = advice![
+        "the last log lines show the cause",
         commands::client_logs(view, &namespace, &name, container)
-    );
+    ];
     Some(Finding::new(format!("pod/{name}"), details, fix))
 }
 

@@ -1,8 +1,8 @@
 //! Builds the commands that the fixes share, so that a command that has been run once works in
 //! every fix.
 //!
-//! A shell comment must be on its own line and contain no quotes. Interactive zsh does not
-//! recognize comments by default, and would pass a trailing one to the command as arguments.
+//! A command that can lose data is built only as a destructive step: its function takes the
+//! condition, or checks the cluster itself.
 //!
 //! Users share this output, so a fix never repeats an argument, a script or an environment value
 //! that it does not change. Quote any value that Kubernetes has not validated as a name.
@@ -25,21 +25,13 @@ use crate::kubectl::quoted;
 use convene_consul::quorum::is_majority;
 use convene_kubernetes::this_pod::is_in_pod;
 use convene_pod::shell::is_convene;
+use convene_report::{Advice, advice};
 use serde_json::Value;
 use std::path::Path;
 
 /// The comment that precedes every patch command.
 pub const UPDATE_MANIFEST_HINT: &str =
     "change your manifest too, or the next kubectl apply may undo this";
-
-/// Comments out each line. Use this for destructive commands, so that pasting a whole fix is safe.
-pub fn commented_out(commands: &str) -> String {
-    commands
-        .lines()
-        .map(|line| format!("# {}", line.trim_start_matches("# ")))
-        .collect::<Vec<_>>()
-        .join("\n")
-}
 
 /// Doubles a Kubernetes quantity, such as `1.5Gi`.
 pub fn doubled(quantity: &str) -> Option<String> {
@@ -51,17 +43,27 @@ pub fn doubled(quantity: &str) -> Option<String> {
 
 /// Returns the fix as a Helm value if HashiCorp's chart installed the servers, because `helm
 /// upgrade` would undo a patch. Returns `otherwise` for any other installation.
-pub fn helm_fix_or(view: &View, value: &str, otherwise: String) -> String {
+pub fn helm_fix_or(view: &View, value: &str, otherwise: Advice) -> Advice {
     match view.objects.label_or_annotation("release") {
         Some(release) if view.objects.is_hashicorps_chart() => {
-            format!("change the values of the Helm release {release}: {value}")
+            format!("change the values of the Helm release {release}: {value}").into()
         }
         _ => otherwise,
     }
 }
 
-/// Returns the `convene rescue` command that prints a recovery plan.
-pub fn rescue(view: &View) -> String {
+/// Prints a recovery plan.
+pub fn rescue(view: &View) -> Advice {
+    Advice::command(rescue_command(view))
+}
+
+/// Like [`rescue`], with a flag that executes the plan or gives up data.
+pub fn rescue_with(view: &View, flag: &str, condition: &str) -> Advice {
+    Advice::command(format!("{} {flag}", rescue_command(view))).only_if(condition)
+}
+
+/// Returns the `convene rescue` command for these servers.
+pub fn rescue_command(view: &View) -> String {
     let (flags, namespace) = (cluster_flags(view), &view.kubectl.namespace);
     format!(
         "{} rescue{flags} --namespace={namespace} {}",
@@ -71,7 +73,7 @@ pub fn rescue(view: &View) -> String {
 }
 
 /// Returns the fix for servers that have no leader.
-pub fn wait_or_rescue(view: &View) -> String {
+pub fn wait_or_rescue(view: &View) -> Advice {
     // Advise only waiting if the running servers need the slow ones to reach a majority.
     let slow = view.slow_servers();
     let possibly_running = view.servers.iter().filter(|server| !server.is_down());
@@ -81,11 +83,11 @@ pub fn wait_or_rescue(view: &View) -> String {
     if view.settling_servers().is_empty() {
         return rescue(view);
     }
-    format!(
-        "# some servers have just started, so first wait {} s\n{}",
-        SETTLE_TIME.as_secs(),
+    let seconds = SETTLE_TIME.as_secs();
+    advice![
+        format!("some servers have just started, so first wait {seconds} s"),
         rescue(view)
-    )
+    ]
 }
 
 /// Returns the command that the user invokes convene with. Inside a Pod this is plain `convene`:
@@ -108,12 +110,22 @@ fn quoted_json(value: &Value) -> String {
 }
 
 /// Returns a `kubectl` command for the servers' cluster and namespace.
-fn kubectl(view: &View, arguments: &str) -> String {
+fn kubectl(view: &View, arguments: &str) -> Advice {
+    Advice::command(kubectl_line(view, arguments))
+}
+
+/// Like [`kubectl`], for a part of a longer command.
+fn kubectl_line(view: &View, arguments: &str) -> String {
     format!(
         "{} -n {} {arguments}",
         plain_kubectl(view),
         view.kubectl.namespace
     )
+}
+
+/// Like [`kubectl`], without the servers' namespace.
+fn cluster_kubectl(view: &View, arguments: &str) -> Advice {
+    Advice::command(format!("{} {arguments}", plain_kubectl(view)))
 }
 
 /// Returns `kubectl` for this cluster, without a namespace.
@@ -136,7 +148,7 @@ fn cluster_flags(view: &View) -> String {
 
 /// Returns the command that runs `command` in the Consul container of a server.
 fn exec(view: &View, server: &str, command: &str) -> String {
-    kubectl(
+    kubectl_line(
         view,
         &format!(
             "exec {server} -c {} -- {command}",

@@ -1,13 +1,13 @@
 //! Explains why a container exited: an OOM kill, or an error in its last log lines.
 
 use super::check::Finding;
-use super::commands::{self, commented_out, doubled};
+use super::commands::{self, doubled};
 use super::liveness::probe_kills_servers;
 use crate::cluster::slow::missing_object;
 use crate::cluster::{PodState, Server, View};
 use crate::collect::pod::{is_out_of_memory, last_termination};
 use convene_consul::log::LogPattern;
-use convene_report::Reason;
+use convene_report::{Advice, Reason, advice};
 use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::jiff::SignedDuration;
 use serde_json::json;
@@ -38,22 +38,23 @@ pub fn out_of_memory(view: &View) -> Option<Finding> {
         .clone()
         .unwrap_or_default();
     let limit = resources.limits.unwrap_or_default().remove("memory");
-    let advice = "see docs/operate.md#how-much-memory-and-disk";
+    let guide = "see docs/operate.md#how-much-memory-and-disk";
     let (details, fix) = match limit.and_then(|limit| Some((doubled(&limit.0)?, limit.0))) {
         Some((doubled_limit, limit)) => (
             format!("OOMKilled, with a memory limit of {limit}"),
-            format!(
-                "# doubling the memory may not be enough: {advice}\n{}",
+            advice![
+                format!("doubling the memory may not be enough: {guide}"),
                 commands::patch_container(
                     view,
                     "resources",
                     &json!({"limits": {"memory": doubled_limit}})
                 )
-            ),
+            ],
         ),
         None => (
             "OOMKilled".to_owned(),
-            format!("request more memory for the servers, or give them larger nodes: {advice}"),
+            format!("request more memory for the servers, or give them larger nodes: {guide}")
+                .into(),
         ),
     };
     Finding::per_server(view, "pod", |server| {
@@ -72,26 +73,26 @@ fn was_oom_killed(view: &View, server: &Server) -> bool {
 
 /// Returns the details and the fix if Consul refuses to start because of `server_metadata.json`.
 /// It logs that error for a minute before it exits, so the container may be running.
-pub(super) fn rejected_metadata(view: &View, server: &Server) -> Option<(String, String)> {
+pub(super) fn rejected_metadata(view: &View, server: &Server) -> Option<(String, Advice)> {
     if !server.is_down() || !server.has_logged(LogPattern::ServerMetadataRejected) {
         return None;
     }
     let file = format!("{}/server_metadata.json", view.objects.data_path());
     let remove = commands::remove_file(view, &server.name, &file);
-    let retry_hint = "# the container runs for a minute after each restart, so retry if this fails";
+    let retry_hint = "the container runs for a minute after each restart, so retry if this fails";
     if server.has_logged(LogPattern::ServerMetadataCorrupt) {
         return Some((
             format!("Consul cannot read {file}, which holds only a timestamp"),
-            format!("{retry_hint}\n{remove}"),
+            advice![retry_hint, remove],
         ));
     }
     Some((
         format!("according to {file}, it was down for longer than server_rejoin_age_max"),
-        format!(
-            "{}\n# or, only if the data of this server still belongs to this cluster\n{retry_hint}\n{}",
+        advice![
             commands::rescue(view),
-            commented_out(&remove)
-        ),
+            advice![retry_hint, remove]
+                .only_if("or, only if the data of this server still belongs to this cluster")
+        ],
     ))
 }
 
@@ -238,7 +239,7 @@ pub(super) mod tests {
                     set_container_state(&mut view, json!({"running": {}}), json!({}));
                 }
                 assert_eq!(reported_checks(&view), ["PodNotRunning"]);
-                let fix = findings(&view).remove(0).1.fix;
+                let fix = findings(&view).remove(0).1.fix.to_string();
                 let command = fix.lines().last().unwrap();
                 assert!(
                     command.ends_with("rm /consul/data/server_metadata.json"),

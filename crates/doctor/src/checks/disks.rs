@@ -2,13 +2,14 @@
 //! without a token.
 
 use super::check::Finding;
-use super::commands::{self, commented_out, doubled};
+use super::commands::{self, doubled};
 use super::log_search::recent_log_line;
 use crate::cluster::{PodState, Server, View, names};
 use convene_consul::log::LogPattern;
 use convene_consul::recovery::WAL_SEGMENT_SIZE;
 use convene_kubernetes::LogLine;
 use convene_pod::IMAGE_USER;
+use convene_report::{Advice, advice};
 use kube::ResourceExt;
 use serde_json::json;
 
@@ -73,11 +74,11 @@ pub fn servers_with_sealed_log(view: &View) -> Vec<&Server> {
 pub fn log_sealed(view: &View) -> Option<Finding> {
     let servers = servers_with_sealed_log(view);
     let line = sealed_log_line(view, servers.first()?)?;
-    let fix = format!(
-        "# this backs up the data and restarts the agents. Under convene run, they restart \
-         automatically\n{}",
+    let fix = advice![
+        "this backs up the data and restarts the agents. Under convene run, they restart \
+         automatically",
         commands::rescue(view)
-    );
+    ];
     Some(Finding::for_stateful_set(
         view,
         format!("{}: {}", names(servers), line.text),
@@ -91,10 +92,10 @@ pub fn disk_hangs(view: &View) -> Option<Finding> {
             return None;
         }
         let seconds = server.disk_wait_seconds?;
-        let fix = format!(
-            "# do not stop any other server. Repair this disk: docs/runbook.md#a-disk-hangs\n{}",
+        let fix = advice![
+            "do not stop any other server. Repair this disk: docs/runbook.md#a-disk-hangs",
             commands::describe(view, &format!("pod {}", server.name))
-        );
+        ];
         Some((
             format!("a disk write has been pending for {seconds} s"),
             fix,
@@ -113,12 +114,12 @@ pub fn log_stalled(view: &View) -> Option<Finding> {
             return None;
         }
         let error = recent_log_line(view, server, LogPattern::Error);
-        let fix = format!(
-            "# do not stop any other server. If this one is loading a snapshot, see whether it is \
-             slow or deadlocked: docs/recovery.md#a-restore-deadlocks-a-server\n\
-             # otherwise its log shows the cause\n{}",
+        let fix = advice![
+            "do not stop any other server. If this one is loading a snapshot, see whether it is \
+             slow or deadlocked: docs/recovery.md#a-restore-deadlocks-a-server",
+            "otherwise its log shows the cause",
             commands::logs(view, &server.name)
-        );
+        ];
         let details = error.map_or("it has logged no error", |line| &line.text);
         Some((details.to_owned(), fix))
     })
@@ -140,16 +141,15 @@ pub fn disk_nearly_full(view: &View) -> Option<Finding> {
 
 /// Returns the fix for a full disk. The fix first backs up any reachable server, with a KV export
 /// because a snapshot would need space on the same disk.
-fn disk_space_fix(view: &View, server: &Server) -> String {
+fn disk_space_fix(view: &View, server: &Server) -> Advice {
     let source = commands::reachable_server(view);
-    let backup_commands = format!(
-        "# first back up the KV store and the data directory. Do not delete a Pod while its disk \
+    let backup_commands = advice![
+        "first back up the KV store and the data directory. Do not delete a Pod while its disk \
          is full. Once there is space, the agent may need a restart: \
-         docs/runbook.md#the-disk-is-full\n\
-         {}\n{}",
+         docs/runbook.md#the-disk-is-full",
         commands::export_keys(view, source),
         commands::download_raft_data(view, source),
-    );
+    ];
     let mut claims = view.objects.claims.items_or_empty().iter();
     let claim = claims.find(|pvc| {
         server
@@ -167,19 +167,23 @@ fn disk_space_fix(view: &View, server: &Server) -> String {
             .get("storage")
     });
     let Some((claim, doubled_size)) = claim.zip(size.and_then(|size| doubled(&size.0))) else {
-        let next_step = if server.keeps_data() {
-            "then free space on this volume"
-        } else {
-            "then give the StatefulSet a larger volume. The new Pods start empty, so import the \
-             KV entries: consul kv import @FILE"
-        };
-        return format!("{backup_commands}\n# {next_step}");
+        if server.keeps_data() {
+            return advice![backup_commands, "then free space on this volume"];
+        }
+        return advice![
+            backup_commands,
+            "then give the StatefulSet a larger volume. The new Pods start empty, so import the KV \
+             entries:",
+            Advice::example("consul kv import @FILE")
+        ];
     };
     let change = json!({"spec": {"resources": {"requests": {"storage": doubled_size}}}});
     let expand_command = commands::patch_live(view, &format!("pvc {}", claim.name_any()), &change);
-    format!(
-        "{backup_commands}\n# then expand the PVCs: docs/operate.md#larger-disks\n{expand_command}"
-    )
+    advice![
+        backup_commands,
+        "then expand the PVCs: docs/operate.md#larger-disks",
+        expand_command
+    ]
 }
 
 /// Returns the log line showing that an agent lacks permission to open its data.
@@ -223,14 +227,13 @@ pub fn data_not_readable(view: &View) -> Option<Finding> {
         "volumeMounts": mounts,
         "resources": objects.container().resources.clone().unwrap_or_default(),
     });
-    let fix = format!(
-        "# this init container changes the owner of the files. Remove it once all servers are \
-         healthy\n{}",
+    let fix = advice![
+        "this init container changes the owner of the files. Remove it once all servers are healthy",
         commands::patch_template(
             view,
             &json!({"spec": {"initContainers": [chown_container]}})
         )
-    );
+    ];
     Finding::per_server(view, "pod", |server| {
         let line = data_permission_error(view, server)?;
         Some((format!("runs as user {user}: {line}"), fix.clone()))
@@ -253,11 +256,11 @@ fn conflicting_volume_affinity<'a>(view: &View, server: &'a Server) -> Option<&'
 pub fn volumes_on_one_node(view: &View) -> Option<Finding> {
     let rule = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": null}});
     let patch = commands::patch_template(view, &json!({"spec": {"affinity": rule}}));
-    let fix = format!(
-        "# allow the servers to share the node. Later, move them one at a time: \
-         docs/runbook.md#a-disk-or-node-is-permanently-lost\n\
-         {patch}"
-    );
+    let fix = advice![
+        "allow the servers to share the node. Later, move them one at a time: \
+         docs/runbook.md#a-disk-or-node-is-permanently-lost",
+        patch
+    ];
     Finding::per_server(view, "pod", |server| {
         let affinity = conflicting_volume_affinity(view, server)?;
         Some((
@@ -270,14 +273,12 @@ pub fn volumes_on_one_node(view: &View) -> Option<Finding> {
 pub fn data_diverged(view: &View) -> Option<Finding> {
     Finding::per_server(view, "pod", |server| {
         let (server_log, leader_log) = (server.last_log()?, view.leader()?.last_log()?);
-        let declare_lost = format!("{} --lost={}", commands::rescue(view), server.name);
-        let fix = format!(
-            "# export its KV entries and compare them with those on the leader\n\
-             {}\n\
-             # only then discard its data\n{}",
+        let lost = format!("--lost={}", server.name);
+        let fix = advice![
+            "export its KV entries and compare them with those on the leader",
             commands::export_keys(view, &server.name),
-            commented_out(&declare_lost)
-        );
+            commands::rescue_with(view, &lost, "only then discard its data")
+        ];
         let details = format!(
             "its last log entry is (term, index) {server_log:?}, but the leader's is {leader_log:?}"
         );

@@ -5,6 +5,7 @@ use super::commands;
 use crate::cluster::View;
 use convene_consul::http::HTTP_PORT;
 use convene_pod::discovery::service_selects;
+use convene_report::advice;
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::networking::v1::{Ingress, IngressServiceBackend};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -22,7 +23,7 @@ const ACCESS_CONTROL_ANNOTATIONS: [&str; 7] = [
     "client-ca",
 ];
 const ENABLE_ACLS_HINT: &str =
-    "# or enable ACLs to deny requests without a token: docs/security.md#turn-on-security";
+    "or enable ACLs to deny requests without a token: docs/security.md#turn-on-security";
 
 /// Finds a Service or Ingress that exposes the API without any restriction.
 pub fn open_api(view: &View) -> Option<Finding> {
@@ -64,7 +65,7 @@ fn find_open_service(view: &View, matches_spec: fn(&ServiceSpec) -> bool) -> Opt
     // A Service named after a server is its per-Pod load balancer. The server may advertise that
     // address, so do not suggest making the Service internal.
     let restrict_fix = if view.server(&service.name_any()).is_some() {
-        "# the servers may need this load balancer, so restrict it to your own networks".to_owned()
+        "the servers may need this load balancer, so restrict it to your own networks".into()
     } else {
         let internal_only =
             json!({"type": "ClusterIP", "externalIPs": null, "loadBalancerSourceRanges": null});
@@ -73,7 +74,7 @@ fn find_open_service(view: &View, matches_spec: fn(&ServiceSpec) -> bool) -> Opt
     Some(Finding::new(
         object,
         "",
-        format!("{restrict_fix}\n{ENABLE_ACLS_HINT}"),
+        advice![restrict_fix, ENABLE_ACLS_HINT],
     ))
 }
 
@@ -92,10 +93,10 @@ fn find_open_ingress(view: &View) -> Option<Finding> {
             });
             !has_access_control && backends(ingress).any(|backend| is_open_backend(view, backend))
         })?;
-    let fix = format!(
-        "# require authentication on this Ingress, or remove its rule for Consul\n\
-         {ENABLE_ACLS_HINT}"
-    );
+    let fix = advice![
+        "require authentication on this Ingress, or remove its rule for Consul",
+        ENABLE_ACLS_HINT
+    ];
     let object = format!("ingress/{}", ingress.name_any());
     Some(Finding::new(object, "", fix))
 }

@@ -398,7 +398,7 @@ pub fn replace_pod(view: &mut View, number: usize, created: &str, reason: &str, 
 
 /// Whether any finding's fix contains `text`.
 pub fn advises(view: &View, text: &str) -> bool {
-    (findings(view).iter()).any(|(_, finding)| finding.fix.contains(text))
+    (findings(view).iter()).any(|(_, finding)| finding.fix.to_string().contains(text))
 }
 
 /// Applies a JSON merge patch to an object.

@@ -6,7 +6,7 @@ use super::zones::HOSTNAME_LABEL;
 use crate::cluster::{Server, View};
 use convene_kubernetes::pod::container_statuses;
 use convene_pod::checks;
-use convene_report::Reason;
+use convene_report::{Advice, Reason};
 use k8s_openapi::api::core::v1::PodSpec;
 use kube::ResourceExt;
 use serde_json::json;
@@ -73,11 +73,10 @@ fn home_of<'a>(view: &'a View, owner: &Server) -> Option<&'a String> {
         .or(Some(name))
 }
 
-fn bind_directories(view: &View, volume: &str, path: &str) -> String {
+fn bind_directories(view: &View, volume: &str, path: &str) -> Advice {
     let namespace = &view.kubectl.namespace;
     let mut steps = vec![
-        "# keep the data, and bind each directory to its server as a local PersistentVolume"
-            .to_owned(),
+        "keep the data, and bind each directory to its server as a local PersistentVolume".into(),
     ];
     for server in &view.servers {
         let claim = format!("{volume}-{}", server.name);
@@ -99,15 +98,15 @@ fn bind_directories(view: &View, volume: &str, path: &str) -> String {
         );
         steps.push(match home {
             Some(_) => create,
-            None => commands::commented_out(&format!(
-                "replace NODE with the node where {} last ran\n{create}",
+            None => create.only_if(format!(
+                "replace NODE with the node where {} last ran",
                 server.name
             )),
         });
     }
     steps.push(commands::replace_volume_with_claims(view, volume));
-    steps.push("# then make that change in your manifest, and run convene inject again".to_owned());
-    steps.join("\n")
+    steps.push("then make that change in your manifest, and run convene inject again".into());
+    Advice::from_iter(steps)
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
 //! Checks of user-configured node names and node IDs.
 
 use super::check::Finding;
-use super::commands::{self, commented_out};
+use super::commands;
 use super::logs::rejected_server;
 use crate::cluster::{Server, Settings, View, names};
 use convene_consul::log::LogPattern;
-use convene_report::Reason;
+use convene_report::{Advice, Reason, advice};
 
 const REMOVE_ID_ADVICE: &str = "remove -node-id or node_id from the Consul configuration";
 
@@ -51,32 +51,39 @@ pub fn same_node_id(view: &View) -> Option<Finding> {
             .iter()
             .filter_map(|server| remove_id_command(view, server))
             .collect();
-        fix.push(remove_flag_fix.unwrap_or(format!(
-            "{REMOVE_ID_ADVICE}, and restart the servers that are not voters"
-        )));
+        fix.push(remove_flag_fix.unwrap_or(
+            format!("{REMOVE_ID_ADVICE}, and restart the servers that are not voters").into(),
+        ));
         let details = format!(
             "-node-id or node_id is the same on {}",
             names(servers_with_same_id)
         );
-        return Some(Finding::for_stateful_set(view, details, fix.join("\n")));
+        return Some(Finding::for_stateful_set(
+            view,
+            details,
+            Advice::from_iter(fix),
+        ));
     }
     // No two servers have the same configured ID, but the logs may still show a conflict.
     let (name, line) = rejected_server(view, LogPattern::NodeIdConflict)?;
     let fix = remove_flag_fix.unwrap_or_else(|| {
-        commented_out(&format!(
-            "# with -disable-host-node-id=false, servers on the same node get the same ID, so \
-             remove that flag first\n\
-             # only if the other server still has its data: this server then rejoins with an \
-             empty disk\n{}",
-            commands::wipe_server(view, name)
-        ))
+        advice![
+            "with -disable-host-node-id=false, servers on the same node get the same ID, so remove \
+             that flag first",
+            commands::wipe_server(
+                view,
+                name,
+                "only if the other server still has its data: this server then rejoins with an \
+                 empty disk"
+            )
+        ]
     });
     Some(Finding::for_stateful_set(view, line, fix))
 }
 
 /// Returns the command that deletes a server's `node-id` file, if the server has never been part of
 /// a cluster. convene persists a configured ID in that file, so removing `-node-id` is not enough.
-fn remove_id_command(view: &View, server: &Server) -> Option<String> {
+fn remove_id_command(view: &View, server: &Server) -> Option<Advice> {
     let stores_configured_id = server.disk.get()?.node_id == server.settings.node_id;
     let file = format!("{}/node-id", server.settings.data_path());
     (stores_configured_id && server.is_empty())
@@ -170,7 +177,7 @@ pub(super) mod tests {
             disk(&mut view, number).node_id = Some("a".to_owned());
         }
         agent(&mut view, 2).peers.clear();
-        let fix = super::same_node_id(&view).unwrap().fix;
+        let fix = super::same_node_id(&view).unwrap().fix.to_string();
         assert_eq!(fix.matches(" rm ").count(), 1, "{fix}");
         assert!(fix.contains("exec consul-server-2 "), "{fix}");
     }

@@ -5,6 +5,7 @@ use super::commands;
 use crate::cluster::View;
 use convene_consul::log::LogPattern;
 use convene_pod::checks::needs_leader;
+use convene_report::{Advice, advice};
 use k8s_openapi::jiff::SignedDuration;
 use serde_json::json;
 
@@ -54,20 +55,22 @@ pub fn probe_kills_servers(view: &View) -> Option<Finding> {
     let port = view.servers.first()?.settings.server_port;
     let probe = json!({"exec": null, "httpGet": null, "tcpSocket": {"port": port}});
     let mut container = json!({"name": view.objects.container().name, "livenessProbe": probe});
-    let mut fix = String::new();
+    let mut fix = Advice::default();
     if LogPattern::Denied.matches(message) {
-        fix = format!(
-            "# ACLs deny the probes. If ACLs are not bootstrapped yet, create the initial \
-             management token and store it safely\n\
-             {}\n",
+        fix = advice![
+            "ACLs deny the probes. If ACLs are not bootstrapped yet, create the initial management \
+             token and store it safely",
             commands::bootstrap_acls(view)
-        );
+        ];
         container
             .as_object_mut()?
             .insert("readinessProbe".into(), probe);
     }
-    fix += "# this probe needs neither a token nor a leader\n";
-    fix += &commands::patch_template(view, &json!({"spec": {"containers": [container]}}));
+    let fix = advice![
+        fix,
+        "this probe needs neither a token nor a leader",
+        commands::patch_template(view, &json!({"spec": {"containers": [container]}}))
+    ];
     Some(Finding::for_stateful_set(view, message.trim(), fix))
 }
 
@@ -114,6 +117,12 @@ pub(super) mod tests {
             reported_checks(&view),
             ["ProbeKillsServers", "LivenessProbe"]
         );
-        assert!(findings(&view)[0].1.fix.contains("consul acl bootstrap"));
+        assert!(
+            findings(&view)[0]
+                .1
+                .fix
+                .to_string()
+                .contains("consul acl bootstrap")
+        );
     }
 }

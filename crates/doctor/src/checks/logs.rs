@@ -10,6 +10,7 @@ use crate::cluster::View;
 use crate::cluster::other_pods::has_consul_container;
 use convene_consul::log::{self, LogPattern, is_gossip_key_error, sender_ip};
 use convene_kubernetes::pod::{addresses, is_ready};
+use convene_report::{Advice, advice};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use std::collections::BTreeSet;
@@ -17,12 +18,11 @@ use std::net::IpAddr;
 
 pub fn wrong_datacenter(view: &View) -> Option<Finding> {
     let (_, line) = rejected_server(view, LogPattern::WrongDatacenter)?;
-    let fix = format!(
-        "{}\n\
-         # if the servers never shared a datacenter name, set the original name on all of them, \
-         because Consul cannot rename a datacenter",
-        commands::rescue(view)
-    );
+    let fix = advice![
+        commands::rescue(view),
+        "if the servers never shared a datacenter name, set the original name on all of them, \
+         because Consul cannot rename a datacenter"
+    ];
     Some(Finding::for_stateful_set(view, line, fix))
 }
 
@@ -58,11 +58,11 @@ pub fn gossip_key_differs(view: &View) -> Option<Finding> {
         ));
     };
     let fix = match split.servers_with_leftover_key() {
-        [] => split.advice().to_owned(),
-        _ => format!(
-            "# the key in serf/*.keyring is left over from an earlier configuration\n{}",
+        [] => split.advice().into(),
+        _ => advice![
+            "the key in serf/*.keyring is left over from an earlier configuration",
             commands::rescue(view)
-        ),
+        ],
     };
     Some(Finding::for_stateful_set(
         view,
@@ -74,26 +74,32 @@ pub fn gossip_key_differs(view: &View) -> Option<Finding> {
 /// Finds clients that cannot join because the servers cannot decrypt their gossip messages.
 pub fn clients_gossip_key(view: &View) -> Option<Finding> {
     let (mut objects, mut copy_secret_commands, mut client_fixes) =
-        (Vec::new(), BTreeSet::new(), Vec::new());
+        (Vec::new(), Advice::default(), Vec::new());
     for address in clients_with_wrong_key(view) {
         let Some(pod) = client_at(view, address) else {
             objects.push(format!("agent/{address}"));
-            client_fixes.push(format!(
-                "# give the agent at {address} the gossip key of the servers, and restart it"
-            ));
+            client_fixes.push(
+                format!(
+                    "give the agent at {address} the gossip key of the servers, and restart it"
+                )
+                .into(),
+            );
             continue;
         };
         let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
         if mounts_gossip_secret(view.objects.pod_spec()) && namespace != view.kubectl.namespace {
-            copy_secret_commands.insert(commands::copy_secret(view, GOSSIP_SECRET, &namespace));
+            copy_secret_commands.merge(commands::copy_secret(view, GOSSIP_SECRET, &namespace));
         }
         objects.push(format!("pod/{name}"));
         if has_no_secret(view, pod) {
-            client_fixes.push(format!(
-                "# {name} mounts no Secret. Give its agent the gossip key, plus the CA \
+            client_fixes.push(
+                format!(
+                    "{name} mounts no Secret. Give its agent the gossip key, plus the CA \
                  certificate and a token if you use TLS and ACLs, as in \
                  deploy/examples/sidecar-secure"
-            ));
+                )
+                .into(),
+            );
             continue;
         }
         client_fixes.push(commands::delete_client(view, &namespace, &name));
@@ -101,16 +107,12 @@ pub fn clients_gossip_key(view: &View) -> Option<Finding> {
     if objects.is_empty() {
         return None;
     }
-    let fixes: Vec<_> = copy_secret_commands
-        .into_iter()
-        .chain(client_fixes)
-        .collect();
-    let fix = format!(
-        "{}\n\
-         # if this does not help, the servers still use an older key than the one in their \
-         Secret: see docs/security.md#a-new-gossip-key",
-        fixes.join("\n")
-    );
+    let fix = advice![
+        copy_secret_commands,
+        Advice::from_iter(client_fixes),
+        "if this does not help, the servers still use an older key than the one in their Secret: \
+         see docs/security.md#a-new-gossip-key"
+    ];
     Some(Finding::new(objects.join(" "), "", fix))
 }
 
@@ -161,23 +163,21 @@ pub fn token_unknown(view: &View) -> Option<Finding> {
     let mut variables = view.objects.container().env.iter().flatten();
     let has_token_file = variables.any(|variable| variable.name == "CONSUL_HTTP_TOKEN_FILE");
     let fix = if view.objects.consul_secure_pod.is_some() {
-        let restart = commands::rollout(view, "restart");
-        format!(
-            "# consul-secure creates this token in Consul. Check what it is waiting for\n\
-             {}\n\
-             # if the token of consul-secure is also missing from Consul\n\
-             {restart}",
-            commands::consul_secure_logs(view)
-        )
+        advice![
+            "consul-secure creates this token in Consul. Check what it is waiting for",
+            commands::consul_secure_logs(view),
+            "if the token of consul-secure is also missing from Consul",
+            commands::rollout(view, "restart")
+        ]
     } else if has_token_file {
-        format!(
-            "# this recreates the server token. Its policy is in deploy/policies/server.hcl\n{}",
+        advice![
+            "this recreates the server token. Its policy is in deploy/policies/server.hcl",
             commands::recreate_server_token(view)
-        )
+        ]
     } else {
         "set acl.tokens.agent to a token that Consul knows. After a snapshot restore, only the \
          tokens in that snapshot exist"
-            .to_owned()
+            .into()
     };
     Some(Finding::for_stateful_set(view, line, fix))
 }

@@ -2,12 +2,13 @@
 //! [`convene_pod::checks`], and get their commands here.
 
 use super::check::Finding;
-use super::commands::{self, UPDATE_MANIFEST_HINT, commented_out};
+use super::commands::{self, UPDATE_MANIFEST_HINT};
 use super::setup::required_dns_service;
 use crate::cluster::View;
 use convene_pod::budget::{only_stateful_pods, selects_pod};
 use convene_pod::checks::{self, needs_leader};
 use convene_pod::{Form, Setting};
+use convene_report::{Advice, advice};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -47,10 +48,11 @@ pub fn has_multiple_servers(view: &View) -> bool {
 pub fn rescue_unfinished(view: &View) -> Option<Finding> {
     let record = view.rescue_record.as_ref()?;
     let details = format!("{:?} began its last step at {:.0}", record.by, record.at);
-    let fix = format!(
-        "# if it has stopped, run the original command again. If nothing is left to restore, this \
-         finishes it\n{}",
-        commented_out(&format!("{} --yes", commands::rescue(view)))
+    let fix = commands::rescue_with(
+        view,
+        "--yes",
+        "if it has stopped, run the original command again. If nothing is left to restore, this \
+         finishes it",
     );
     Some(Finding::for_stateful_set(view, details, fix))
 }
@@ -61,7 +63,7 @@ pub fn updates_paused(view: &View) -> Option<Finding> {
     Some(Finding::for_stateful_set(
         view,
         "",
-        format!("# once all servers are voters\n{patch}"),
+        advice!["once all servers are voters", patch],
     ))
 }
 
@@ -79,11 +81,10 @@ pub fn ordered_start(view: &View) -> Option<Finding> {
     Some(Finding::for_stateful_set(
         view,
         "",
-        format!(
-            "# set podManagementPolicy in your manifest too, or the next kubectl apply can \
-             fail\n{}",
+        advice![
+            "set podManagementPolicy in your manifest too, or the next kubectl apply can fail",
             commands::switch_to_parallel(view)
-        ),
+        ],
     ))
 }
 
@@ -112,11 +113,14 @@ pub fn readiness_probe(view: &View) -> Option<Finding> {
         &view.stateful_set_ref(),
         &json!({"spec": {"minReadySeconds": MIN_READY_SECONDS}}),
     );
-    let fix = format!(
-        "# this needs Kubernetes 1.34 or later, or podManagementPolicy: OrderedReady\n\
-         # from Kubernetes 1.37, do not change the template within {MIN_READY_SECONDS} s of a Pod \
-         becoming ready: all such Pods would be replaced at once\n{patch}"
-    );
+    let fix = advice![
+        "this needs Kubernetes 1.34 or later, or podManagementPolicy: OrderedReady",
+        format!(
+            "from Kubernetes 1.37, do not change the template within {MIN_READY_SECONDS} s of a \
+             Pod becoming ready: all such Pods would be replaced at once"
+        ),
+        patch
+    ];
     Some(Finding::for_stateful_set(view, "", fix))
 }
 
@@ -142,7 +146,7 @@ pub fn probe_port(view: &View) -> Option<Finding> {
             let variable = json!({"name": "CONVENE_PROBE_PORT", "value": port.to_string()});
             commands::patch_container(view, "env", &json!([variable]))
         }
-        _ => mistake.fix,
+        _ => mistake.fix.into(),
     };
     Some(Finding::for_stateful_set(view, mistake.problem, fix))
 }
@@ -189,10 +193,7 @@ pub fn even_servers(view: &View) -> Option<Finding> {
         scheduled if scheduled > 1 && scheduled + 1 == replicas => scheduled,
         _ => replicas + 1,
     };
-    let scale = format!(
-        "# {UPDATE_MANIFEST_HINT}\n{}",
-        commands::scale(view, odd_replicas)
-    );
+    let scale = advice![UPDATE_MANIFEST_HINT, commands::scale(view, odd_replicas)];
     let fix = commands::helm_fix_or(view, &format!("server.replicas: {odd_replicas}"), scale);
     checks::even_servers(replicas)?;
     // Servers elsewhere may make the total odd.
@@ -232,7 +233,7 @@ fn pods_without_volume(view: &View) -> Option<Finding> {
     }
     Finding::per_server(view, "pod", |server| {
         let mistake = view.missing_volume(server)?;
-        Some((mistake.problem, mistake.fix))
+        Some((mistake.problem, mistake.fix.into()))
     })
 }
 
@@ -246,16 +247,17 @@ fn in_memory_finding(view: &View) -> Finding {
             .as_ref()
             .unwrap_or(&view.name)
     );
-    let steps = [
+    let restart = advice![
         commands::replace_flag(view, "-dev", &["-server", &expect, &join]),
         commands::delete_all_pods(view),
         commands::rollout(view, "status"),
     ];
-    let fix = format!(
-        "{}\n{}\n# restore the data with consul snapshot restore",
+    let fix = advice![
         commands::save_snapshot(view, commands::reachable_server(view)),
-        commented_out(&steps.join("\n"))
-    );
+        restart.only_if("only once you have that snapshot"),
+        "restore the data with:",
+        Advice::example("consul snapshot restore FILE")
+    ];
     Finding::for_stateful_set(view, "with -dev, Consul keeps all data only in memory", fix)
 }
 
@@ -344,7 +346,7 @@ pub fn disruption_budget(view: &View) -> Option<Finding> {
                  PodDisruptionBudgets",
                 names.join(" and ")
             ),
-            commands::delete(view, &format!("poddisruptionbudget {redundant}")),
+            commands::delete_budget(view, &redundant),
         ));
     }
     let Some(budget) = matching_budgets.first() else {
@@ -354,7 +356,7 @@ pub fn disruption_budget(view: &View) -> Option<Finding> {
         let fix = commands::helm_fix_or(
             view,
             "server.disruptionBudget.enabled: true",
-            format!("# add it to your manifest too\n{create}"),
+            advice!["add it to your manifest too", create],
         );
         return Some(Finding::for_stateful_set(
             view,

@@ -7,6 +7,7 @@ use crate::cluster::{Server, View};
 use convene_consul::config::SERF_PORT;
 use convene_kubernetes::pod::annotation;
 use convene_pod::{Form, running_containers};
+use convene_report::{Advice, advice};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -75,10 +76,10 @@ fn sidecar(view: &View) -> Option<Finding> {
         let helm_value = format!("server.annotations: '{name}: \"{value}\"'");
         commands::helm_fix_or(view, &helm_value, commands::patch_template(view, &change))
     };
-    let fix = format!(
-        "{opt_out}\n# or, if the servers must stay in the mesh, exclude these ports: \
-         docs/install.md#istio"
-    );
+    let fix = advice![
+        opt_out,
+        "or, if the servers must stay in the mesh, exclude these ports: docs/install.md#istio"
+    ];
     Some(Finding::for_stateful_set(
         view,
         format!("the sidecar container is {}\n{details}", mesh.container),
@@ -95,7 +96,7 @@ fn ambient(view: &View) -> Option<Finding> {
         .then(|| Finding::for_stateful_set(view, "the Pods are in the ambient mode of Istio", fix))
 }
 
-fn set_labels(view: &View, labels: &[(&str, &str)]) -> String {
+fn set_labels(view: &View, labels: &[(&str, &str)]) -> Advice {
     let labels = json!(BTreeMap::from_iter(labels.iter().copied()));
     let patch = commands::patch_template(view, &json!({"metadata": {"labels": labels}}));
     commands::helm_fix_or(view, &format!("server.extraLabels: {labels}"), patch)
@@ -209,7 +210,9 @@ mod tests {
         ] {
             let mut view = example_cluster(3);
             patch_pod(&mut view, 0, pod);
-            let fix = findings(&view).pop().map(|(_, finding)| finding.fix);
+            let fix = findings(&view)
+                .pop()
+                .map(|(_, finding)| finding.fix.to_string());
             assert_eq!(fix.is_some(), label.is_some());
             for (fix, label) in fix.iter().zip(label) {
                 let patch: Value = serde_json::from_str(fix.split('\'').nth(1).unwrap()).unwrap();

@@ -1,7 +1,7 @@
 //! Checks of the servers' Pods.
 
 use super::check::Finding;
-use super::commands::{self, commented_out};
+use super::commands;
 use super::crashes::{exit_message, rejected_metadata};
 use super::{storage_class, zones};
 use crate::cluster::slow::{STARTING_REASONS, missing_object};
@@ -11,7 +11,7 @@ use convene_consul::log::{LogPattern, redact_secrets};
 use convene_kubernetes::ownership::MarkerOwnership;
 use convene_kubernetes::pod;
 use convene_kubernetes::stateful_set::marker_name;
-use convene_report::Reason;
+use convene_report::{Advice, Reason, advice};
 use k8s_openapi::api::core::v1::ContainerStatus;
 use kube::ResourceExt;
 use serde_json::{Value, json};
@@ -52,8 +52,8 @@ const KNOWN_ERRORS: [(&str, &str); 9] = [
     ),
     (
         "permission denied",
-        "give the container user access to this path. If the path is on a volume, run this as \
-         root in an init container: chown -R 100 PATH",
+        "give the container user access to this path. If the path is on a volume, make user 100 \
+         the owner of all its files, with chown as root in an init container",
     ),
     (
         "\" not found",
@@ -100,7 +100,7 @@ pub fn not_running(view: &View) -> Option<Finding> {
             .iter()
             .find(|(fragment, _)| why.contains(fragment))
         {
-            (*fix).to_owned()
+            (*fix).into()
         } else if why.contains(UNBOUND_CLAIM_MESSAGE) {
             let why = "no volume was provisioned for the PersistentVolumeClaim".to_owned();
             return Some((why, commands::describe(view, "pvc")));
@@ -109,12 +109,12 @@ pub fn not_running(view: &View) -> Option<Finding> {
             .any(|fragment| why.contains(fragment))
             && view.accepts_writes()
         {
-            let wipe_command = commands::wipe_server(view, &server.name);
-            commented_out(&format!(
-                "# only if the node or zone of this volume is permanently lost. The server then \
-                 rejoins with an empty disk\n\
-                 {wipe_command}"
-            ))
+            commands::wipe_server(
+                view,
+                &server.name,
+                "only if the node or zone of this volume is permanently lost. The server then \
+                 rejoins with an empty disk",
+            )
         } else {
             commands::describe(
                 view,
@@ -124,12 +124,11 @@ pub fn not_running(view: &View) -> Option<Finding> {
         if !blocks_rollout(view, server) {
             return Some((why, fix));
         }
-        let undo = format!(
-            "# the rollout is stuck on this Pod. Correct the manifest, or roll back with Helm, git or \
-             this command: docs/runbook.md#a-bad-rollout\n{}",
-            commented_out(&commands::rollout(view, "undo"))
+        let undo = commands::rollout(view, "undo").only_if(
+            "the rollout is stuck on this Pod. Correct the manifest, or roll back with Helm, git or \
+             this command: docs/runbook.md#a-bad-rollout",
         );
-        Some((why, format!("{fix}\n{undo}")))
+        Some((why, advice![fix, undo]))
     })
 }
 
@@ -154,21 +153,19 @@ pub fn claim_terminating(view: &View) -> Option<Finding> {
         let volume = claim.spec.as_ref()?.volume_name.as_ref()?;
         let mut fix = commands::retain_volume(view, volume);
         if view.servers.len() > 2 {
-            let delete_pod =
-                commented_out(&commands::delete(view, &format!("pod {}", server.name)));
-            fix += &format!(
-                "\n\
-                 # then, while all other servers are healthy: this server gets a new volume and \
-                 replicates its data from them\n\
-                 {delete_pod}"
-            );
+            fix.merge(commands::delete(
+                view,
+                &format!("pod {}", server.name),
+                "then, while all other servers are healthy: this server gets a new volume and \
+                 replicates its data from them",
+            ));
         }
         Some((claim.name_any(), fix))
     })
 }
 
 /// Returns the fix for a Pod that is unschedulable because every node already runs a server.
-fn too_few_nodes_fix(view: &View) -> String {
+fn too_few_nodes_fix(view: &View) -> Advice {
     // A scale-down removes the highest ordinals, so suggest it only if those are the unscheduled
     // servers. Never suggest it without a leader, because their data may be needed.
     let unscheduled_are_last = view
@@ -177,13 +174,13 @@ fn too_few_nodes_fix(view: &View) -> String {
     if !unscheduled_are_last || !view.accepts_writes() {
         return "add a node. Do not reduce the number of replicas, because that could remove a \
                 server that Consul needs"
-            .to_owned();
+            .into();
     }
     if !zones::prefers_spread(view.objects.pod_spec(), zones::HOSTNAME_LABEL) {
         return "add a node, or reduce the number of replicas. To let servers share a node: first \
             reduce the replicas until no Pod is pending, then remove the required podAntiAffinity \
             or apply deploy/components/one-node, and then increase the replicas again"
-            .to_owned();
+            .into();
     }
     // The manifest only prefers separate nodes, as with deploy/components/one-node, but the live
     // StatefulSet also has a required anti-affinity. That rule comes from an earlier patch, so
@@ -191,8 +188,8 @@ fn too_few_nodes_fix(view: &View) -> String {
     let affinity =
         json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": null}});
     // The anti-affinity of running Pods also repels new Pods, so replace the running ones first.
-    let steps = [
-        "# add a node, or let servers share a node".to_owned(),
+    advice![
+        "add a node, or let servers share a node",
         commands::scale(
             view,
             view.server_names_where(|server| server.node.is_some())
@@ -201,20 +198,19 @@ fn too_few_nodes_fix(view: &View) -> String {
         commands::patch_template(view, &json!({"spec": {"affinity": affinity}})),
         commands::rollout(view, "status"),
         commands::scale(view, view.servers.len()),
-    ];
-    steps.join("\n")
+    ]
 }
 
 /// Returns the details and the fix for a Pod that is waiting for an object from `consul-secure`.
-fn waits_for_consul_secure(view: &View, why: &str) -> (String, String) {
+fn waits_for_consul_secure(view: &View, why: &str) -> (String, Advice) {
     let consul_secure_pod = view.objects.consul_secure_pod.as_ref();
     let phase = consul_secure_pod.and_then(|pod| pod.status.as_ref()?.phase.as_deref());
     if phase == Some("Running") {
-        let fix = format!(
-            "# consul-secure creates this object, and the kubelet can take two minutes to mount \
-             it. If it stays missing, check that consul-secure reaches the Kubernetes API\n{}",
+        let fix = advice![
+            "consul-secure creates this object, and the kubelet can take two minutes to mount \
+             it. If it stays missing, check that consul-secure reaches the Kubernetes API",
             commands::consul_secure_logs(view)
-        );
+        ];
         return (why.to_owned(), fix);
     }
     let scheduler_message = consul_secure_pod
@@ -223,11 +219,11 @@ fn waits_for_consul_secure(view: &View, why: &str) -> (String, String) {
         Some(message) => format!("{why}. The consul-secure Pod cannot be scheduled: {message}"),
         None => why.to_owned(),
     };
-    let fix = format!(
-        "# wait: consul-secure creates this object once it is running. The kubelet can then take \
-         up to two minutes to mount it\n{}",
+    let fix = advice![
+        "wait: consul-secure creates this object once it is running. The kubelet can then take \
+         up to two minutes to mount it",
         commands::describe(view, "pod -l app.kubernetes.io/component=secure")
-    );
+    ];
     (details, fix)
 }
 
@@ -348,44 +344,40 @@ pub fn volumes_empty(view: &View) -> Option<Finding> {
     if let Some((details, fix)) = data_on_stopped_servers(view) {
         return Some(Finding::new(format!("configmap/{marker}"), details, fix));
     }
-    let save_keys = if view.objects.marker_ownership == Some(MarkerOwnership::Mixed) {
-        "# move your own keys out of the ConfigMap below\n"
-    } else {
-        ""
-    };
-    let fix = format!(
-        "# start any servers that you scaled down, or reattach the volumes that hold the data of \
-         the cluster\n{save_keys}\
-         # only if the data is permanently lost: this ConfigMap is the cluster marker. Without \
-         it, the servers bootstrap a new cluster, into which you can restore a snapshot\n\
-         # {}",
-        commands::delete(view, &format!("configmap {marker}"))
-    );
+    let mut fix = advice![
+        "start any servers that you scaled down, or reattach the volumes that hold the data of the \
+         cluster"
+    ];
+    if view.objects.marker_ownership == Some(MarkerOwnership::Mixed) {
+        fix.merge("move your own keys out of the ConfigMap below".into());
+    }
+    fix.merge(commands::delete(
+        view,
+        &format!("configmap {marker}"),
+        "only if the data is permanently lost: this ConfigMap is the cluster marker. Without it, \
+         the servers bootstrap a new cluster, into which you can restore a snapshot",
+    ));
     Some(Finding::new(format!("configmap/{marker}"), "", fix))
 }
 
 /// Returns the details and the fix if servers outside the replica range may have the data.
-fn data_on_stopped_servers(view: &View) -> Option<(String, String)> {
+fn data_on_stopped_servers(view: &View) -> Option<(String, Advice)> {
     const RUNBOOK: &str = "docs/runbook.md#no-volume-has-data";
     if let Some(replicas) = view.replicas_for_all_servers() {
         let stopped = names(&view.outside_replica_range);
         let scale = commands::scale(view, replicas);
         return Some((
             format!("the PVCs of {stopped} may hold the data"),
-            format!("# start those servers: {RUNBOOK}\n{scale}"),
+            advice![format!("start those servers: {RUNBOOK}"), scale],
         ));
     }
     let why = view.objects.claims.why_unknown()?;
     Some((
         format!("other PVCs may hold the data, but they could not be listed: {why}"),
-        format!(
-            "# if you scaled down, start all servers again, with their number as the replica \
-             count: {RUNBOOK}\n{}",
-            commented_out(&commands::scale(
-                view,
-                view.servers.len().max(USUAL_REPLICAS)
-            ))
-        ),
+        commands::scale(view, view.servers.len().max(USUAL_REPLICAS)).only_if(format!(
+            "if you scaled down, start all servers again, with their number as the replica count: \
+             {RUNBOOK}"
+        )),
     ))
 }
 
@@ -394,7 +386,7 @@ pub fn raft_log_missing(view: &View) -> Option<Finding> {
         let message = server.wait_message(Reason::RaftLogMissing)?;
         let fix = "start any server that still has its log. If none has, follow \
                    docs/runbook.md#the-raft-log-is-missing";
-        Some((message.to_owned(), fix.to_owned()))
+        Some((message.to_owned(), fix.into()))
     })
 }
 
@@ -457,23 +449,16 @@ fn preferred_anti_affinity(view: &View) -> Value {
 
 /// Returns the command that reschedules one follower among `servers`. The manifest already spreads
 /// the servers, but that does not move running Pods.
-fn move_server_command(view: &View, servers: &[&str]) -> String {
+fn move_server_command(view: &View, servers: &[&str]) -> Advice {
     let follower = servers.iter().rfind(|name| {
         view.server(name)
             .is_some_and(|server| view.role(server) != RaftRole::Leader)
     });
-    let name = follower.copied().unwrap_or_default();
-    let delete = commands::delete(view, &format!("pod {name}"));
-    if !view.keeps_data() {
-        return commented_out(&format!(
-            "# save a snapshot first: the server loses its data when its Pod is deleted\n{delete}"
-        ));
-    }
-    format!(
-        "# Kubernetes reschedules this server on another node, if one is available and the \
-         volume can move there\n\
-         {delete}"
-    )
+    advice![
+        "Kubernetes reschedules this server on another node, if one is available and the volume \
+         can move there",
+        commands::delete_pod(view, follower.copied().unwrap_or_default())
+    ]
 }
 
 #[cfg(test)]

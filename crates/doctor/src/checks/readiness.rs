@@ -4,11 +4,12 @@
 //! Ready for over [`SETTLE_TIME`], unless it is terminating within its grace period.
 
 use super::check::Finding;
-use super::commands::{self, commented_out};
+use super::commands;
 use super::pods::why_not_running;
 use crate::cluster::slow::SETTLE_TIME;
 use crate::cluster::{InitContainer, PodState, Server, View};
 use convene_kubernetes::pod::container_statuses;
+use convene_report::{Advice, advice};
 use k8s_openapi::jiff::SignedDuration;
 use kube::ResourceExt;
 use serde_json::json;
@@ -48,7 +49,7 @@ pub fn sidecar_not_stopped(view: &View) -> Option<Finding> {
         let details = format!("kept alive by the container {}", sidecars.join(" or "));
         let fix = "make that container exit on SIGTERM. As PID 1, a shell or tail ignores the \
                    signal unless it has a trap for it";
-        Some((details, fix.to_owned()))
+        Some((details, fix.into()))
     })
 }
 
@@ -104,42 +105,36 @@ fn unreachable_node(server: &Server) -> Option<&str> {
 }
 
 /// Returns why a terminating Pod on a Ready node still exists, and the fix.
-fn stuck_on_ready_node(view: &View, server: &Server) -> Option<(String, String)> {
+fn stuck_on_ready_node(view: &View, server: &Server) -> Option<(String, Advice)> {
     if !server.is_terminating_on_ready_node() {
         return None;
     }
     let (pod, object) = (server.pod.as_ref()?, format!("pod {}", server.name));
     if pod.finalizers().is_empty() {
-        let fix = format!(
-            "# a hung disk can cause this: docs/runbook.md#a-disk-hangs\n{}",
+        let fix = advice![
+            "a hung disk can cause this: docs/runbook.md#a-disk-hangs",
             commands::describe(view, &object)
-        );
+        ];
         return Some(("the kubelet has not stopped it".to_owned(), fix));
     }
     let remove = json!({"metadata": {"finalizers": null}});
-    let fix = commented_out(&format!(
-        "# repair the controller that owns the finalizer. Only if it is gone, remove the \
-         finalizer\n{}",
-        commands::patch_live(view, &object, &remove)
-    ));
+    let fix = commands::patch_live(view, &object, &remove).only_if(
+        "repair the controller that owns the finalizer. Only if it is gone, remove the finalizer",
+    );
     let why = format!("it has the finalizer {}", pod.finalizers().join(", "));
     Some((why, fix))
 }
 
-fn unreachable_node_fix(view: &View, node: &str) -> String {
-    let taint = commented_out(&format!(
-        "# only if {node} is powered off. Remove the taint when the node returns\n{}",
+fn unreachable_node_fix(view: &View, node: &str) -> Advice {
+    advice![
+        "start no rollout until all servers are Ready, because it can cost the quorum",
+        commands::describe(view, &format!("node {node}")),
         commands::mark_out_of_service(view, node)
-    ));
-    format!(
-        "# start no rollout until all servers are Ready, because it can cost the quorum\n\
-         {}\n{taint}",
-        commands::describe(view, &format!("node {node}"))
-    )
+    ]
 }
 
 /// Returns why a Pod on a reachable node is not Ready, and the fix.
-fn explain(view: &View, server: &Server) -> (String, String) {
+fn explain(view: &View, server: &Server) -> (String, Advice) {
     if let Some((why, fix)) = stuck_on_ready_node(view, server) {
         return (format!("It is still terminating, because {why}"), fix);
     }

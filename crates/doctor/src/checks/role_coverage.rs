@@ -5,6 +5,7 @@ use super::check::Finding;
 use super::commands;
 use crate::cluster::{Server, View};
 use convene_kubernetes::stateful_set::marker_name;
+use convene_report::advice;
 use k8s_openapi::api::rbac::v1::Role;
 use kube::ResourceExt;
 
@@ -22,18 +23,18 @@ pub fn server_not_in_role(view: &View) -> Option<Finding> {
         return None;
     }
     // `convene inject` puts this label on the Roles that it generates.
-    let fix = if role.labels().contains_key("convene.dev/stateful-set") {
-        format!(
+    let fix =
+        if role.labels().contains_key("convene.dev/stateful-set") {
+            format!(
             "set replicas to {} in your manifest, run convene inject again, and apply the result",
-            view.servers.len()
-        )
-    } else {
-        format!(
-            "# add these Pods, their Services and their PVCs to the resourceNames, both in the \
-             live Role and in your manifest\n{}",
-            commands::edit(view, &format!("role {}", role.name_any()))
-        )
-    };
+            view.servers.len()).into()
+        } else {
+            advice![
+                "add these Pods, their Services and their PVCs to the resourceNames, both in the \
+             live Role and in your manifest",
+                commands::edit(view, &format!("role {}", role.name_any()))
+            ]
+        };
     Some(Finding::new(
         format!("role/{}", role.name_any()),
         format!("not covered: {}", uncovered.join(", ")),
@@ -56,11 +57,11 @@ pub fn role_without_effect(view: &View) -> Option<Finding> {
             server.name,
             server.denied_reads.join(", ")
         ),
-        format!(
-            "# restore the rules of this Role, and its RoleBinding to the ServiceAccount of the \
-             servers: docs/reference/permissions.md\n{}",
+        advice![
+            "restore the rules of this Role, and its RoleBinding to the ServiceAccount of the \
+             servers: docs/reference/permissions.md",
             commands::describe(view, "role,rolebinding")
-        ),
+        ],
     ))
 }
 

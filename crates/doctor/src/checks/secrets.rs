@@ -5,7 +5,7 @@ use super::commands;
 use super::gossip_keys::servers_that_missed_key_rotation;
 use crate::cluster::{Server, View, names};
 use convene_kubernetes::pod::is_ready;
-use convene_report::Reason;
+use convene_report::{Advice, Reason, advice};
 use k8s_openapi::api::core::v1::PodSpec;
 use k8s_openapi::jiff::SignedDuration;
 
@@ -26,10 +26,10 @@ pub fn unusable_secret(view: &View) -> Option<Finding> {
     );
     let mut log = view.objects.consul_secure_log.iter();
     let line = log.rfind(|line| line.text.contains(&reason))?;
-    let fix = format!(
-        "# correct the object as described in the message. consul-secure then reads it again\n{}",
+    let fix = advice![
+        "correct the object as described in the message. consul-secure then reads it again",
         commands::consul_secure_logs(view)
-    );
+    ];
     (!is_ready(pod) || view.is_within(WARNING_REPEAT_WINDOW, line.time))
         .then(|| Finding::new("deployment/consul-secure", &line.text, fix))
 }
@@ -114,13 +114,17 @@ fn missed_rotation(view: &View) -> Option<Finding> {
     if servers.is_empty() {
         return None;
     }
-    let mut fix = vec!["# without its keyring, a server starts with the configured key".to_owned()];
+    let mut fix = vec!["without its keyring, a server starts with the configured key".into()];
     for server in &servers {
         fix.push(commands::move_keyring_aside(view, server));
         fix.push(commands::delete_pods(view, &[server]));
     }
     let details = format!("{} missed the rotation of the gossip key", names(servers));
-    Some(Finding::for_stateful_set(view, details, fix.join("\n")))
+    Some(Finding::for_stateful_set(
+        view,
+        details,
+        Advice::from_iter(fix),
+    ))
 }
 
 /// Whether a server without a leader encrypts with a key that another server lacks.
@@ -146,15 +150,17 @@ fn stale_key_finding(view: &View) -> Option<Finding> {
         return None;
     }
     let fix = if view.objects.consul_secure_pod.is_some() {
-        format!(
-            "# this makes all agents use the key of the Secret, without a restart\n\
-             {}",
+        advice![
+            "this makes all agents use the key of the Secret, without a restart",
             commands::use_gossip_key(view, GOSSIP_SECRET)
-        )
+        ]
     } else {
-        "switch all agents to the key in the encrypt setting, with consul keyring -install and \
-         consul keyring -use. Or set encrypt to the key in serf/local.keyring"
-            .to_owned()
+        advice![
+            "switch all agents to the key in the encrypt setting:",
+            Advice::example("consul keyring -install=KEY"),
+            Advice::example("consul keyring -use=KEY"),
+            "or set encrypt to the key in serf/local.keyring"
+        ]
     };
     Some(Finding::for_stateful_set(
         view,
@@ -224,7 +230,7 @@ pub(super) mod tests {
                 agent(&mut view, 2).leader = None;
             }
             assert_eq!(reported_checks(&view), ["GossipKeyDiffers"]);
-            let fix = findings(&view).remove(0).1.fix;
+            let fix = findings(&view).remove(0).1.fix.to_string();
             assert_eq!(fix.matches("serf/*.keyring").count(), 1, "{fix}");
             assert!(
                 fix.contains(&format!("delete pod {}", view.servers[2].name)),
@@ -249,7 +255,13 @@ pub(super) mod tests {
             agent(&mut view, 2).leader = None;
             assert_eq!(reported_checks(&view), ["GossipKeyDiffers"], "{keyrings:?}");
             assert_eq!(!causes(&view).is_empty(), is_cause, "{keyrings:?}");
-            assert!(findings(&view)[0].1.fix.contains("keyring -install"));
+            assert!(
+                findings(&view)[0]
+                    .1
+                    .fix
+                    .to_string()
+                    .contains("keyring -install")
+            );
         }
     }
 }

@@ -5,6 +5,7 @@ use super::commands;
 use crate::cluster::{Server, View};
 use convene_consul::log::LogPattern;
 use convene_pod::discovery::selects;
+use convene_report::Advice;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::jiff::SignedDuration;
 use kube::ResourceExt;
@@ -57,20 +58,20 @@ pub fn server_port_closed(view: &View) -> Option<Finding> {
     let fix = match view.objects.policies.why_unknown() {
         Some(why) => {
             format!("open port {port} between the servers. NetworkPolicies were not checked: {why}")
+                .into()
         }
-        None if fixes.is_empty() => {
-            format!(
-                "no NetworkPolicy selects the servers: open port {port} in the firewall between \
+        None if fixes.is_empty() => format!(
+            "no NetworkPolicy selects the servers: open port {port} in the firewall between \
                  their nodes"
-            )
-        }
-        None => fixes.join("\n"),
+        )
+        .into(),
+        None => Advice::from_iter(fixes),
     };
     Some(Finding::for_stateful_set(view, line, fix))
 }
 
 /// Returns the command that patches a NetworkPolicy to allow traffic between the servers.
-fn allow_servers_command(view: &View, policy: &NetworkPolicy) -> String {
+fn allow_servers_command(view: &View, policy: &NetworkPolicy) -> Advice {
     let spec = json!(policy.spec);
     let mut change = serde_json::Map::new();
     // Add a rule for both directions. That is harmless, because rules for a direction that is not
@@ -125,7 +126,7 @@ pub(super) mod tests {
             let policy = json!({"metadata": {"name": name}, "spec": {"podSelector": selector, "ingress": [{"ports": [{"port": 80}]}]}});
             known(&mut view.objects.policies).push(typed(policy));
         }
-        let fix = findings(&view).remove(0).1.fix;
+        let fix = findings(&view).remove(0).1.fix.to_string();
         assert!(
             fix.contains("patch networkpolicy/all ") && !fix.contains("web"),
             "{fix}"

@@ -9,7 +9,7 @@ use crate::cluster::{Server, View};
 use convene_kubernetes::pod::{addresses, is_terminating};
 use convene_pod::discovery::{cluster_ips, is_headless, publishes_not_ready, service_selects};
 use convene_pod::{Form, checks, running_containers};
-use convene_report::Reason;
+use convene_report::{Advice, Reason, advice};
 use k8s_openapi::api::core::v1::Service;
 use kube::ResourceExt;
 use serde_json::json;
@@ -40,10 +40,10 @@ pub fn headless_service(view: &View) -> Option<Finding> {
     if !is_headless(service) {
         return Some(Finding::new(object, mistake.problem, mistake.fix));
     }
-    let fix = format!(
-        "# if applications use this Service, first create a separate one for them\n{}",
+    let fix = advice![
+        "if applications use this Service, first create a separate one for them",
         commands::publish_not_ready(view, &object)
-    );
+    ];
     Some(Finding::new(object, "", fix))
 }
 
@@ -55,12 +55,10 @@ pub fn server_service(view: &View) -> Option<Finding> {
         // it stops.
         if has_selector(service) && !service_selects(service, pod.labels()) && !is_terminating(pod)
         {
-            let show_command = commands::show_selector(view, &server.name);
-            let fix = format!(
-                "# correct the selector. If you use namePrefix in kustomize, use a namespace \
-                 instead\n\
-                 {show_command}"
-            );
+            let fix = advice![
+                "correct the selector. If you use namePrefix in kustomize, use a namespace instead",
+                commands::show_selector(view, &server.name)
+            ];
             let details = "the Service's selector does not match the labels of the server's Pod";
             return Some((details.to_owned(), fix));
         }
@@ -150,10 +148,10 @@ pub fn moved_port(view: &View) -> Option<Finding> {
                     (!is_still_listened_on && !targets.contains(&(*actual_port, protocol)))
                         .then_some((default_port, actual_port))
                 })?;
-            let fix = format!(
-                "# set targetPort to {actual_port}, here and in your manifest\n{}",
+            let fix = advice![
+                format!("set targetPort to {actual_port}, here and in your manifest"),
                 commands::edit(view, &format!("service {name}"))
-            );
+            ];
             let details =
                 format!("the servers listen on port {actual_port} instead of {default_port}");
             Some(Finding::new(format!("service/{name}"), details, fix))
@@ -180,14 +178,14 @@ pub fn server_address(view: &View) -> Option<Finding> {
         _ if servers.len() < view.servers.len() => {
             "give each of these servers a per-Pod Service, named after its Pod, like the other \
              servers have"
-                .to_owned()
+                .into()
         }
         // No problem: convene makes a server without a per-Pod Service leave the cluster on
         // shutdown, and rejoin at its new address.
         _ if setup::convene_handles_shutdown(&view.objects.agent()) => return None,
         _ => "add convene leave as the preStop hook, as in \
               deploy/examples/init-container-selector.yaml"
-            .to_owned(),
+            .into(),
     };
     let objects: Vec<_> = servers
         .iter()
@@ -197,7 +195,7 @@ pub fn server_address(view: &View) -> Option<Finding> {
 }
 
 /// Returns the commands that replace the Pods that the rollout of convene has not reached.
-fn finish_rollout(view: &View, servers: &[&Server]) -> String {
+fn finish_rollout(view: &View, servers: &[&Server]) -> Advice {
     let commands = if view.rollout.is_on_delete {
         commands::delete_pods(view, servers)
     } else if view.rollout.has_partition {
@@ -206,9 +204,10 @@ fn finish_rollout(view: &View, servers: &[&Server]) -> String {
     } else {
         commands::rollout(view, "status")
     };
-    format!(
-        "# these Pods use their Services once they are replaced by Pods with convene\n{commands}"
-    )
+    advice![
+        "these Pods use their Services once they are replaced by Pods with convene",
+        commands
+    ]
 }
 
 /// Finds servers that advertise their Pod IP despite having a per-Pod Service. Uses the Raft peer
@@ -226,35 +225,45 @@ pub fn service_not_advertised(view: &View) -> Option<Finding> {
             return None;
         }
         let advertised = addresses(pod).into_iter().find(is_peer)?;
-        let fix = format!(
-            "# if the Service is newer than the Pod, restart the server. Otherwise look for \
-             ServiceUnreachable or SettingOverridden in its log\n{}",
+        let fix = advice![
+            "if the Service is newer than the Pod, restart the server. Otherwise look for \
+             ServiceUnreachable or SettingOverridden in its log",
             commands::logged_reasons(
                 view,
                 &server.name,
                 &[Reason::ServiceUnreachable, Reason::SettingOverridden]
             )
-        );
+        ];
         Some((format!("advertises {advertised}"), fix))
     })
 }
 
 /// Returns the advice for servers that do not use convene yet.
-fn add_convene_advice(view: &View) -> String {
-    if view.objects.is_hashicorps_chart() {
-        return "run the servers with convene, so that each leaves the cluster safely before its \
-                address changes. Use `convene inject --pod-services=false` as the post-renderer of \
-                this Helm release: docs/hashicorp-chart.md#add-convene-with-a-post-renderer"
-            .to_owned();
-    }
-    let inject = if is_federated_over_pod_ips(view) {
-        "run the servers with convene, but without per-Pod Services, whose ClusterIPs the other \
-         datacenters cannot reach: `convene inject --pod-services=false FILE`"
+fn add_convene_advice(view: &View) -> Advice {
+    let (prose, arguments) = if view.objects.is_hashicorps_chart() {
+        (
+            "run the servers with convene, so that each leaves the cluster safely before its \
+             address changes. Use this command as the post-renderer of the Helm release: \
+             docs/hashicorp-chart.md#add-convene-with-a-post-renderer",
+            "--pod-services=false",
+        )
+    } else if is_federated_over_pod_ips(view) {
+        (
+            "run the servers with convene, but without per-Pod Services, whose ClusterIPs the \
+             other datacenters cannot reach: docs/statefulset.md",
+            "--pod-services=false FILE",
+        )
     } else {
-        "run the servers with convene, and give each a per-Pod Service. `convene inject FILE` \
-         adds both to your manifest"
+        (
+            "run the servers with convene, and give each a per-Pod Service. This adds both to \
+             your manifest: docs/statefulset.md",
+            "FILE",
+        )
     };
-    format!("{inject}: docs/statefulset.md")
+    advice![
+        prose,
+        Advice::example(format!("convene inject {arguments}"))
+    ]
 }
 
 /// Whether a server knows another datacenter, and has no WAN address other than its Pod's.
@@ -274,7 +283,7 @@ pub fn pre_stop_leave(view: &View) -> Option<Finding> {
     let fix = if view.objects.agent().form.exits_before_agent() {
         "replace consul leave with convene leave, as in \
          deploy/examples/init-container-selector.yaml"
-            .to_owned()
+            .into()
     } else {
         commands::patch_container(view, "lifecycle", &json!({"preStop": null}))
     };
@@ -460,7 +469,7 @@ pub(super) mod tests {
             patch_pod(&mut view, 1, json!({"metadata": {"labels": labels}}));
             view.servers[1].revision = Some("before-convene".to_owned());
             change(&mut view);
-            let fix = super::server_address(&view).unwrap().fix;
+            let fix = super::server_address(&view).unwrap().fix.to_string();
             assert!(fix.contains(expected), "{fix}");
         }
     }
@@ -482,7 +491,7 @@ pub(super) mod tests {
                 let flag = flag.replace("POD_IP", &server.addresses[0].to_string());
                 server.settings = Settings::read(["agent", &flag], []);
             }
-            let fix = super::server_address(&view).unwrap().fix;
+            let fix = super::server_address(&view).unwrap().fix.to_string();
             assert_eq!(fix.contains("--pod-services=false"), expected, "{flag}");
         }
     }

@@ -1,12 +1,13 @@
 //! Checks how a StatefulSet uses convene.
 
 use super::check::Finding;
-use super::commands::{self, commented_out};
+use super::commands;
 use super::role_coverage::may_have_role;
 use crate::cluster::{Server, View};
 use convene_kubernetes::pod::{REACHABLE, addresses};
 use convene_pod::discovery::DiscoveryService;
 use convene_pod::{Agent, Form, Setting, checks};
+use convene_report::{Advice, advice};
 use k8s_openapi::api::core::v1::{Container, Service};
 use kube::ResourceExt;
 use serde_json::{Map, json};
@@ -96,7 +97,10 @@ pub fn bootstrap_forced(view: &View) -> Option<Finding> {
     Some(Finding::for_stateful_set(
         view,
         "",
-        format!("# {}. Do that in your manifest too\n{edit}", mistake.fix),
+        advice![
+            format!("{}. Do that in your manifest too", mistake.fix),
+            edit
+        ],
     ))
 }
 
@@ -115,14 +119,16 @@ pub fn grace_period(view: &View) -> Option<Finding> {
     {
         return None;
     }
-    let fix = format!(
-        "# extend the grace period with this command. To keep it instead, give convene \
-         --grace-period={actual_secs}s\n{}",
+    let fix = advice![
+        format!(
+            "extend the grace period with this command. To keep it instead, give convene \
+             --grace-period={actual_secs}s"
+        ),
         commands::patch_template(
             view,
             &json!({"spec": {"terminationGracePeriodSeconds": assumed_secs}})
         )
-    );
+    ];
     Some(Finding::for_stateful_set(
         view,
         format!("{actual_secs} s instead of {assumed_secs} s"),
@@ -187,7 +193,7 @@ pub fn token_missing(view: &View) -> Option<Finding> {
     let mut fix = if view.objects.is_hashicorps_chart() {
         "create a token, and give the post-renderer --token-secret: \
          docs/hashicorp-chart.md#add-convene-with-a-post-renderer"
-            .to_owned()
+            .into()
     } else {
         mount_token_commands(view)
     };
@@ -197,15 +203,16 @@ pub fn token_missing(view: &View) -> Option<Finding> {
                     agent. That leave can be interrupted, and with init or run --exec, no convene \
                     process remains to complete it. A scale-down can then leave the cluster \
                     without a leader";
-        fix += "\n\
-                # convene run can complete a leave without a token: start the agent as in \
-                deploy/examples/entrypoint-dns.yaml";
+        fix.merge(advice![
+            "convene run can complete a leave without a token: start the agent as in \
+             deploy/examples/entrypoint-dns.yaml"
+        ]);
     }
     Some(Finding::for_stateful_set(view, details, fix))
 }
 
 /// Returns the commands that mount a token Secret into every container that runs convene.
-fn mount_token_commands(view: &View) -> String {
+fn mount_token_commands(view: &View) -> Advice {
     let token_patch_for = |container: &Container| {
         json!([{
             "name": container.name,
@@ -226,13 +233,12 @@ fn mount_token_commands(view: &View) -> String {
     let volume = json!({"name": TOKEN_SECRET, "secret": {"secretName": TOKEN_SECRET}});
     spec.insert("volumes".into(), json!([volume]));
     let patch = commands::patch_template(view, &json!({ "spec": spec }));
-    format!(
-        "# first create a token with operator:write, and with agent:write and node:read for the \
-         server names. Save it in a file named token: docs/security.md#tokens\n\
-         {}\n{}",
+    advice![
+        "first create a token with operator:write, and with agent:write and node:read for the \
+         server names. Save it in a file named token: docs/security.md#tokens",
         commands::create_token_secret(view, TOKEN_SECRET),
-        commented_out(&format!("# only once this Secret exists\n{patch}"))
-    )
+        patch.only_if("only once this Secret exists")
+    ]
 }
 
 #[cfg(test)]

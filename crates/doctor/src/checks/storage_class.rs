@@ -1,8 +1,9 @@
 //! Explains a PVC that gets no volume, because its StorageClass does not exist.
 
-use super::commands::{self, commented_out};
+use super::commands;
 use crate::cluster::objects::{Objects, storage_class};
 use crate::cluster::{Server, View};
+use convene_report::Advice;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 
@@ -13,7 +14,7 @@ const CREATE_CLASS: &str =
 
 /// Returns the details and the fix if a server's PVC names a missing class. The PVC keeps that
 /// class after the user has corrected the StatefulSet.
-pub(super) fn missing_for_claim(view: &View, server: &Server) -> Option<(String, String)> {
+pub(super) fn missing_for_claim(view: &View, server: &Server) -> Option<(String, Advice)> {
     let objects = &view.objects;
     let claim = objects.claim_without_class(&server.name)?;
     let name = claim.name_any();
@@ -28,12 +29,13 @@ pub(super) fn missing_for_claim(view: &View, server: &Server) -> Option<(String,
         None => has_default_class(objects),
     };
     let fix = if has_class && is_blank(claim) {
-        commented_out(&format!(
-            "# this PVC never had a volume. Its replacement gets the class of the StatefulSet\n{}",
-            commands::delete(view, &format!("pvc/{name} pod/{}", server.name))
-        ))
+        commands::delete(
+            view,
+            &format!("pvc/{name} pod/{}", server.name),
+            "this PVC never had a volume. Its replacement gets the class of the StatefulSet",
+        )
     } else {
-        CREATE_CLASS.to_owned()
+        CREATE_CLASS.into()
     };
     Some((describe_missing(objects, storage_class(claim)?), fix))
 }
@@ -49,7 +51,7 @@ fn is_blank(claim: &PersistentVolumeClaim) -> bool {
 }
 
 /// Returns the details and the fix if a claim template's class is known to be missing.
-pub(super) fn missing_for_template(view: &View) -> Option<(String, String)> {
+pub(super) fn missing_for_template(view: &View) -> Option<(String, Advice)> {
     let objects = &view.objects;
     let classes = objects.storage_classes.get()?;
     let templates = objects
@@ -62,7 +64,7 @@ pub(super) fn missing_for_template(view: &View) -> Option<(String, String)> {
         None => !has_default_class(objects),
     })?;
     if let Some(name) = missing {
-        return Some((describe_missing(objects, name), CREATE_CLASS.to_owned()));
+        return Some((describe_missing(objects, name), CREATE_CLASS.into()));
     }
     let name = classes
         .first()
@@ -146,7 +148,11 @@ mod tests {
                 is_named,
                 "{change}"
             );
-            assert_eq!(finding.fix.contains("delete pvc/"), is_deleted, "{change}");
+            assert_eq!(
+                finding.fix.to_string().contains("delete pvc/"),
+                is_deleted,
+                "{change}"
+            );
             assert_eq!(view.slow_servers().is_empty(), is_named, "{change}");
         }
     }

@@ -5,6 +5,7 @@ mod hidden_inputs;
 use super::fixtures::*;
 use super::*;
 use crate::cluster::other_pods;
+use convene_report::{Layout, Step};
 use std::collections::BTreeSet;
 use std::process::Command;
 
@@ -67,12 +68,20 @@ fn fixes_contain_expected_text() {
 #[test]
 fn pasting_a_whole_fix_destroys_no_data() {
     for view in faulty_views() {
-        let mut destructive = vec!["pvc/", "delete configmap", "kubectl taint", " --yes"];
+        let mut destructive = vec![
+            "pvc/",
+            "delete configmap",
+            "kubectl taint",
+            " --yes",
+            " --lost",
+            "foreground",
+        ];
         if !view.keeps_data() {
             destructive.extend(["delete pod", "patch statefulset"]);
         }
         for (check, finding) in findings(&view) {
-            let mut commands = finding.fix.lines().filter(|line| !line.starts_with('#'));
+            let fix = finding.fix.to_string();
+            let mut commands = fix.lines().filter(|line| !line.starts_with('#'));
             let destructive_command =
                 commands.find(|line| destructive.iter().any(|fragment| line.contains(fragment)));
             assert_eq!(destructive_command, None, "{}", check.reason);
@@ -80,31 +89,76 @@ fn pasting_a_whole_fix_destroys_no_data() {
     }
 }
 
+fn all_fixes() -> Vec<convene_report::Advice> {
+    let views = faulty_views().chain(hidden_inputs::further_faults());
+    let findings = views.flat_map(|view| findings(&view));
+    findings.map(|(_, finding)| finding.fix).collect()
+}
+
 #[test]
 fn every_fix_is_valid_shell_syntax() {
-    let (mut script, shell_metacharacters) = (
-        String::new(),
-        ['\'', '"', '`', ';', '&', '|', '(', '<', '>'],
-    );
-    for (_, finding) in faulty_views().flat_map(|view| findings(&view)) {
-        for line in finding.fix.lines() {
-            let command = line.trim_start_matches("# ");
-            if command.starts_with("kubectl") || command.starts_with("echo") {
-                script += &format!("{command}\n");
-                assert!(!command.contains(" # "), "{command}");
-            } else if !line.starts_with('#') {
-                // Users may paste the prose too, so it must also parse.
-                script += &format!("{line}\n");
-            } else {
-                // Interactive zsh does not recognize comments, so it would interpret these
-                // characters, and for example wait for a closing quote.
-                assert!(!line.contains(shell_metacharacters), "{line}");
+    let mut script = String::new();
+    for step in all_fixes().iter().flat_map(|fix| fix.steps()) {
+        let (Step::Prose(text)
+        | Step::Example(text)
+        | Step::Command(text)
+        | Step::Destructive(text)) = step;
+        if matches!(step, Step::Command(_) | Step::Destructive(_)) {
+            assert!(!text.contains(" # "), "{text}");
+            script += &format!("{text}\n");
+        }
+        // Interactive zsh takes `#` for a command, which fails. So what follows `&&` does not run,
+        // and what follows `|` gets no input, but another operator or an open quote has an effect.
+        let unquoted: String = text.split('\'').step_by(2).collect();
+        match step {
+            Step::Command(_) => {}
+            Step::Destructive(_) => assert!(!unquoted.contains([';', '`', '(', '>']), "{text}"),
+            Step::Prose(_) | Step::Example(_) => {
+                assert!(
+                    !text.contains(['`', ';', '&', '|', '(', '<', '>']),
+                    "{text}"
+                );
+                assert!(
+                    !text.starts_with(['#', '\n']) && !text.starts_with("kubectl"),
+                    "{text}"
+                );
+                for quote in ['\'', '"'] {
+                    assert!(text.matches(quote).count().is_multiple_of(2), "{text}");
+                }
             }
         }
     }
     let syntax_check = Command::new("sh").args(["-n", "-c", &script]).output();
     let message = String::from_utf8(syntax_check.unwrap().stderr).unwrap();
     assert_eq!(message, "", "{script}");
+}
+
+#[test]
+fn commands_stay_whole_and_prose_fits_at_every_width() {
+    for fix in all_fixes() {
+        let mut whole = Vec::new();
+        for step in fix.steps() {
+            match step {
+                Step::Prose(_) => {}
+                Step::Command(text) => whole.extend(text.lines().map(str::to_owned)),
+                Step::Example(text) => whole.push(format!("#   {text}")),
+                Step::Destructive(text) => whole.extend(text.lines().map(|it| format!("# {it}"))),
+            }
+        }
+        for columns in [60, 80, 160] {
+            let screen = fix.render(Layout::Script("    fix: "), Some(columns));
+            let screen = anstream::adapter::strip_str(&screen).to_string();
+            let (commands, prose): (Vec<_>, Vec<_>) = screen
+                .lines()
+                .map(|line| &line[9..])
+                .partition(|line| whole.iter().any(|it| it == line));
+            assert_eq!(commands, whole, "{screen}");
+            for line in prose {
+                let is_one_word = !line.strip_prefix("# ").unwrap().contains(' ');
+                assert!(9 + line.len() <= columns || is_one_word, "{screen}");
+            }
+        }
+    }
 }
 
 #[test]
@@ -168,7 +222,7 @@ fn secondary_symptoms_are_not_reported() {
     let mut view = example_cluster(4);
     patch_pod(&mut view, 3, json!({"spec": {"nodeName": "node0"}}));
     assert_eq!(reported_checks(&view), ["EvenServers"]);
-    let fix = |view: &View| findings(view).pop().unwrap().1.fix;
+    let fix = |view: &View| findings(view).pop().unwrap().1.fix.to_string();
     assert!(fix(&view).ends_with("--replicas=5"));
     // If the fourth server is unscheduled, the fix removes it instead of adding a fifth.
     patch_pod(&mut view, 3, json!({"spec": {"nodeName": null}}));
@@ -178,12 +232,13 @@ fn secondary_symptoms_are_not_reported() {
     let all_findings = findings(&view);
     let scale_down = all_findings
         .iter()
-        .find(|(_, finding)| finding.fix.ends_with("--replicas=3"));
+        .find(|(_, finding)| finding.fix.to_string().ends_with("--replicas=3"));
     assert!(
         scale_down
             .unwrap()
             .1
             .fix
+            .to_string()
             .contains(r#""whenScaled":"Retain""#)
     );
 }
@@ -210,7 +265,7 @@ fn two_clusters_suppresses_other_findings() {
     // On its own, this probe would cause a finding whose fix restarts the servers.
     set_liveness_command(&mut view, &["consul", "operator", "raft", "list-peers"]);
     assert_eq!(reported_checks(&view), ["TwoClusters"]);
-    assert_eq!(findings(&view).remove(0).1.fix, RESCUE);
+    assert_eq!(findings(&view).remove(0).1.fix.to_string(), RESCUE);
 }
 
 #[test]
@@ -234,7 +289,7 @@ fn fixes_for_hashicorps_chart_use_helm_values() {
         let mut findings = findings(&view).into_iter();
         findings
             .find(|(check, _)| check.reason == reason)
-            .map(|(_, finding)| finding.fix)
+            .map(|(_, finding)| finding.fix.to_string())
             .unwrap()
     };
     for (reason, expected) in [
@@ -278,17 +333,24 @@ fn fixes_include_an_explicit_context() {
     let mut view = example_cluster(3);
     view.kubectl.context = Some("prod".to_owned());
     enable_autopilot_cleanup(&mut view, true);
-    assert!(findings(&view)[0].1.fix.starts_with("kubectl -n default "));
+    assert!(
+        findings(&view)[0]
+            .1
+            .fix
+            .to_string()
+            .starts_with("kubectl -n default ")
+    );
     view.kubectl.has_cluster_flags = true;
     assert!(
         findings(&view)[0]
             .1
             .fix
+            .to_string()
             .starts_with("kubectl --context=prod -n default ")
     );
     lose_leader(&mut view);
     let rescue = "convene rescue --context=prod --namespace=default consul-server";
-    assert_eq!(findings(&view)[0].1.fix, rescue);
+    assert_eq!(findings(&view)[0].1.fix.to_string(), rescue);
 }
 
 #[test]
@@ -329,7 +391,7 @@ fn wiping_a_server_deletes_only_its_data_pvc() {
             let mount = mounts.find(|mount| mount.name == "data");
             mount.unwrap().mount_path = data_mount_path.to_owned();
         });
-        let command = commands::wipe_server(&view, "consul-server-2");
+        let command = commands::wipe_server(&view, "consul-server-2", "if").to_string();
         let claim = command.split(' ').find(|word| word.starts_with("pvc/"));
         claim.map(str::to_owned)
     };

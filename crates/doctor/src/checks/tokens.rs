@@ -7,7 +7,7 @@ use super::wiring::diagnosed_by_servers;
 use super::{logs, setup};
 use crate::cluster::View;
 use convene_pod::checks::may_get_token_from_script;
-use convene_report::Reason;
+use convene_report::{Reason, advice};
 
 /// Prefers the finding from the manifest, whose fix adds the token. That finding also covers
 /// servers whose convene is too old to test its token.
@@ -46,11 +46,11 @@ fn reported(view: &View, reason: Reason) -> Option<Finding> {
         return None;
     }
     let (servers, details) = diagnosed_by_servers(view, reason)?;
-    let fix = format!(
-        "# store a working token in the Secret: docs/statefulset.md#the-acl-token\n\
-         # the Pods read CONSUL_HTTP_TOKEN only at their start, so then restart them\n{}",
+    let fix = advice![
+        "store a working token in the Secret: docs/statefulset.md#the-acl-token",
+        "the Pods read CONSUL_HTTP_TOKEN only at their start, so then restart them",
         commands::delete_pods(view, &servers)
-    );
+    ];
     Some(Finding::for_stateful_set(view, details, fix))
 }
 

@@ -10,7 +10,7 @@ use super::manifests;
 use crate::cluster::{Diagnosis, PodState, Server, Storage, View};
 use convene_kubernetes::pod::addresses;
 use convene_pod::checks::{self, Mistake};
-use convene_report::Reason;
+use convene_report::{Advice, Reason, advice};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 /// convene repeats a warning every 10 s while the problem persists, so an older one is stale.
@@ -128,12 +128,14 @@ pub fn discovery_failed_while_healthy(view: &View) -> Option<Finding> {
 /// that, because other Roles and authorizers may grant the permission.
 pub fn role_incomplete(view: &View) -> Option<Finding> {
     let (_, details) = diagnosed_by_servers(view, Reason::RoleIncomplete)?;
-    let fix = format!(
-        "# add this rule to the Role of the servers, and check that kustomize does not rename it\n\
-         # {{apiGroups: [apps], resources: [statefulsets], resourceNames: [{}], verbs: [get]}}\n{}",
-        view.name,
+    let fix = advice![
+        "add this rule to the Role of the servers, and check that kustomize does not rename it",
+        Advice::example(format!(
+            "{{apiGroups: [apps], resources: [statefulsets], resourceNames: [{}], verbs: [get]}}",
+            view.name
+        )),
         commands::describe(view, "role")
-    );
+    ];
     Some(Finding::for_stateful_set(view, details, fix))
 }
 
@@ -273,20 +275,21 @@ fn found_in_manifest(view: &View, mistake: Mistake) -> Option<Finding> {
 }
 
 /// Returns the fix for a wiring mistake that affects `servers`.
-fn fix(view: &View, servers: &[&Server]) -> String {
-    const APPLY: &str = "# correct the manifest as described above, and apply it";
+fn fix(view: &View, servers: &[&Server]) -> Advice {
+    const APPLY: &str = "correct the manifest as described above, and apply it";
     let mut stuck_servers = servers.to_vec();
     if any_reports_leader(view) {
         stuck_servers.retain(|server| server.is_down());
     }
     if stuck_servers.is_empty() {
-        return APPLY.to_owned();
+        return APPLY.into();
     }
-    format!(
-        "{APPLY}\n# if you changed the Pod template, replace the Pods: a rollout would wait \
-         forever for the first one\n{}",
+    advice![
+        APPLY,
+        "if you changed the Pod template, replace the Pods: a rollout would wait forever for the \
+         first one",
         commands::delete_pods(view, &stuck_servers)
-    )
+    ]
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 
 use super::check::Finding;
 use super::clients::client_count;
-use super::commands::{self, commented_out};
+use super::commands;
 use super::manifests::cluster_size;
 use super::setup::{env_from_variable_names, per_pod_service};
 use crate::cluster::{Server, View};
@@ -11,6 +11,7 @@ use convene_pod::checks::may_be_convenes_readiness;
 use convene_pod::discovery::cluster_ips;
 use convene_pod::read_limit::{Obstacle, READ_LIMIT_VAR, keeps_vote};
 use convene_pod::{Form, Setting};
+use convene_report::advice;
 use serde_json::json;
 
 /// The fix for HashiCorp's chart with the combined image.
@@ -70,16 +71,20 @@ pub fn no_read_limit(view: &View) -> Option<Finding> {
     let variable = json!([{"name": READ_LIMIT_VAR, "value": "true"}]);
     let turn_on = commands::patch_container(view, "env", &variable);
     let fix = match obstacle {
-        None => format!(
-            "# applications that connect directly need a Service of the ready servers\n{turn_on}"
-        ),
-        Some(obstacle) if is_on => format!("# {}", obstacle.way_out()),
-        Some(obstacle) => commented_out(&format!("first {}\n{turn_on}", obstacle.way_out())),
+        None => advice![
+            "applications that connect directly need a Service of the ready servers",
+            turn_on
+        ],
+        Some(obstacle) if is_on => obstacle.way_out().into(),
+        Some(obstacle) => turn_on.only_if(format!("first {}", obstacle.way_out())),
     };
-    let fix = format!(
-        "{fix}\n# to accept the wrong answers instead, set {READ_LIMIT_VAR} to false: \
-         docs/limits.md#wrong-answers-from-a-restarted-server"
-    );
+    let fix = advice![
+        fix,
+        format!(
+            "to accept the wrong answers instead, set {READ_LIMIT_VAR} to false: \
+             docs/limits.md#wrong-answers-from-a-restarted-server"
+        )
+    ];
     Some(Finding::for_stateful_set(view, details, fix))
 }
 
@@ -236,7 +241,7 @@ pub(super) mod tests {
             let config = format!("acl {{ enabled = true enable_token_persistence = {persists} }}");
             configure(&mut view, &config);
             assert_eq!(super::obstacle(&view, false), obstacle);
-            let fix = super::no_read_limit(&view).unwrap().fix;
+            let fix = super::no_read_limit(&view).unwrap().fix.to_string();
             assert_eq!(fix.lines().any(|it| it.starts_with("kubectl")), persists);
             add_env_var(&mut view, READ_LIMIT_VAR, "true");
             assert!(super::no_read_limit(&view).is_none());

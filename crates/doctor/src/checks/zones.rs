@@ -6,6 +6,7 @@ use super::manifests::cluster_size;
 use crate::cluster::{Server, View};
 use convene_consul::quorum::is_majority;
 use convene_kubernetes::zones::{ZONE, constraint};
+use convene_report::advice;
 use k8s_openapi::api::core::v1::{Node, PodSpec};
 use kube::ResourceExt;
 use serde_json::json;
@@ -84,21 +85,21 @@ pub fn same_zone(view: &View) -> Option<Finding> {
     }
     let (zone, servers) = single_point_of_failure(view, |server| server.zone.as_ref())?;
     let rule = constraint(&view.objects.stateful_set().selector);
-    let move_advice = "# a volume cannot move between zones. While all servers are healthy, \
+    let move_advice = "a volume cannot move between zones. While all servers are healthy, \
                        replace the volume of one server in this zone: \
                        docs/runbook.md#a-disk-or-node-is-permanently-lost";
     let fix = if spreads(view.objects.pod_spec(), ZONE) {
-        move_advice.to_owned()
+        move_advice.into()
     } else {
         let patch = commands::patch_template(
             view,
             &json!({"spec": {"topologySpreadConstraints": [rule]}}),
         );
         let chart_advice = format!("add to server.topologySpreadConstraints: {rule}");
-        format!(
-            "{}\n{move_advice}",
-            commands::helm_fix_or(view, &chart_advice, patch)
-        )
+        advice![
+            commands::helm_fix_or(view, &chart_advice, patch),
+            move_advice
+        ]
     };
     Some(Finding::new(
         format!("zone/{zone}"),

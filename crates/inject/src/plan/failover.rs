@@ -7,7 +7,7 @@ use crate::read::Servers;
 use crate::steps::{Step, StepOrder};
 use crate::values::name;
 use convene_pod::Form;
-use convene_report::quoted;
+use convene_report::{Advice, advice, quoted};
 
 /// What to do about fast failover's Role and RoleBinding.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -45,12 +45,18 @@ impl FastFailover {
     /// They may exist even if the input lacks them, as it does for a post-renderer.
     pub(super) fn step(self, servers: &Servers) -> Option<Step> {
         (self == Self::Revoked).then(|| {
-            let text = "If fast failover was on, revoke its permission after you apply";
-            Step::new(StepOrder::AfterApply, text).with_command(format!(
+            let set = name(servers.set);
+            let text =
+                format!("If {set} had fast failover, revoke its permission after you apply:");
+            let revoke = format!(
                 "kubectl delete role,rolebinding {} --ignore-not-found{}",
-                quoted(&failover_name(name(servers.set))),
+                quoted(&failover_name(set)),
                 namespace_flag(servers)
-            ))
+            );
+            (
+                StepOrder::AfterApply,
+                advice![text, Advice::command(revoke)],
+            )
         })
     }
 

@@ -13,7 +13,7 @@ use crate::steps::{Step, StepOrder};
 use crate::values::{is_superset, items, name, uses_entrypoint};
 use convene_consul::config::SERF_PORT;
 use convene_pod::Image;
-use convene_report::quoted;
+use convene_report::{Advice, advice, quoted};
 use serde_json::Value;
 
 /// Registries whose images rarely need a pull secret.
@@ -146,29 +146,30 @@ fn external_agents_warning(servers: &Servers) -> Option<String> {
 }
 
 pub(super) fn steps(servers: &Servers, has_services: bool) -> Vec<Step> {
+    let set = name(servers.set);
     let mut steps = Vec::from_iter(recreation_step(servers));
     // A client-side apply merges a Service's ports by number, regardless of their protocol.
     if has_services && has_new_udp_port(&port_settings(&servers.agent)) {
-        steps.push(Step::new(
-            StepOrder::Apply,
-            "If the per-Pod Services exist with other gossip ports, apply with `--server-side \
-             --force-conflicts`, or they get only the UDP half of the new port",
-        ));
+        let text = format!(
+            "If the per-Pod Services of {set} exist with other gossip ports, apply with \
+             `--server-side --force-conflicts`, or they get only the UDP half of the new port"
+        );
+        steps.push((StepOrder::Apply, text.into()));
     }
     if servers.set["spec"]["updateStrategy"]["type"] == "OnDelete" {
-        steps.push(Step::new(
-            StepOrder::AfterApply,
-            "The updateStrategy is OnDelete: after `kubectl apply`, delete the Pods yourself, \
-             one at a time",
-        ));
+        let text = format!(
+            "The updateStrategy of {set} is OnDelete: after `kubectl apply`, delete the Pods \
+             yourself, one at a time"
+        );
+        steps.push((StepOrder::AfterApply, text.into()));
     }
     let partition = &servers.set["spec"]["updateStrategy"]["rollingUpdate"]["partition"];
     if let Some(partition @ 1..) = partition.as_u64() {
         let text = format!(
-            "The updateStrategy has the partition {partition}, so `kubectl apply` leaves the Pods \
-             below it unchanged: afterwards, lower the partition to 0"
+            "The updateStrategy of {set} has the partition {partition}, so `kubectl apply` leaves \
+             the Pods below it unchanged: afterwards, lower the partition to 0"
         );
-        steps.push(Step::new(StepOrder::AfterApply, text));
+        steps.push((StepOrder::AfterApply, text.into()));
     }
     steps
 }
@@ -176,7 +177,7 @@ pub(super) fn steps(servers: &Servers, has_services: bool) -> Vec<Step> {
 /// Advises recreating the StatefulSet if the output cannot be applied in place.
 fn recreation_step(servers: &Servers) -> Option<Step> {
     let metadata = &servers.set["metadata"];
-    let advice = if servers.set["spec"]["podManagementPolicy"] != "Parallel" {
+    let condition = if servers.set["spec"]["podManagementPolicy"] != "Parallel" {
         "If the StatefulSet exists, first set `podManagementPolicy: Parallel` in a separate \
          change that you never revert. That field is immutable, so before you apply that change"
     } else if !metadata["uid"].is_null() {
@@ -185,12 +186,14 @@ fn recreation_step(servers: &Servers) -> Option<Step> {
     } else {
         return None;
     };
-    let text = format!("{advice}, delete the StatefulSet without its Pods");
-    Some(Step::new(StepOrder::Blocking, text).with_command(format!(
+    let set = name(servers.set);
+    let text = format!("{condition}, delete the StatefulSet {set} without its Pods:");
+    let delete = format!(
         "kubectl delete statefulset {} --cascade=orphan{}",
-        quoted(name(servers.set)),
+        quoted(set),
         namespace_flag(servers)
-    )))
+    );
+    Some((StepOrder::Blocking, advice![text, Advice::command(delete)]))
 }
 
 /// Returns kubectl's `-n` flag with a leading space, if the manifest names a namespace.

@@ -225,8 +225,8 @@ fn steps_come_last_and_start_with_the_one_that_blocks_the_apply() {
     set["spec"]["podManagementPolicy"] = json!("OrderedReady");
     set["spec"]["updateStrategy"] = json!({"type": "OnDelete"});
     let report = inject(&set.to_string()).report.join("\n");
-    let (_, steps) = report.split_once(convene_inject::STEPS_HEADING).unwrap();
-    let lines = Vec::from_iter(steps.trim().lines().map(str::trim));
+    let (_, steps) = report.split_once("Before you apply:").unwrap();
+    let lines = Vec::from_iter(steps.lines().skip(1).map(str::trim));
     let expected = [
         ("1. ", "Parallel"),
         ("kubectl delete statefulset ", "--cascade=orphan"),

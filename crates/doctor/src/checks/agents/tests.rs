@@ -251,7 +251,7 @@ fn plain_servers_that_have_never_joined_are_sent_to_rescue() {
             agent(&mut view, number).members = Some(members[known].to_vec());
             disk(&mut view, number).has_convene = has_convene;
         }
-        let fix = super::not_bootstrapped(&view).unwrap().fix;
+        let fix = super::not_bootstrapped(&view).unwrap().fix.to_string();
         assert_eq!(fix.contains("convene rescue"), expected, "{fix}");
     }
 }
@@ -455,7 +455,7 @@ fn only_a_pruned_server_is_advised_to_leave() {
         let mut view = example_cluster(3);
         prune(&mut view);
         change(&mut view);
-        let fix = super::voter_missing(&view).unwrap().fix;
+        let fix = super::voter_missing(&view).unwrap().fix.to_string();
         let command = "exec consul-server-2 -c consul -- consul leave";
         assert_eq!(fix.contains(command), is_advised, "{case}: {fix}");
         assert_eq!(fix.contains(RESCUE), !is_advised, "{case}: {fix}");

@@ -1,10 +1,11 @@
 //! The commands that run in a server's Pod.
 
-use super::{exec, kubectl, quoted_json};
+use super::{exec, kubectl_line, quoted_json};
 use crate::cluster::{Server, View};
 use crate::kubectl::quoted;
 use convene_consul::env_var;
 use convene_consul::http::HTTP_PORT;
+use convene_report::Advice;
 use serde_json::json;
 
 /// Sends the JSON in `$0` to the catalog, for which the CLI has no command. The address is the
@@ -26,8 +27,12 @@ pub fn reachable_server(view: &View) -> &str {
 }
 
 /// Returns the command that runs the Consul CLI in the Pod of a reachable server.
-fn consul_cli(view: &View, arguments: &str) -> String {
-    exec_consul(view, reachable_server(view), &format!("consul {arguments}"))
+fn consul_cli(view: &View, arguments: &str) -> Advice {
+    Advice::command(exec_consul(
+        view,
+        reachable_server(view),
+        &format!("consul {arguments}"),
+    ))
 }
 
 /// Like [`exec`], for a command that calls Consul's API. It gets the agent's address, and with ACLs
@@ -60,7 +65,7 @@ fn exec_consul(view: &View, server: &str, command: &str) -> String {
 /// user's. `None` if Consul needs no token.
 fn print_token(view: &View) -> Option<String> {
     if view.objects.consul_secure_pod.is_some() {
-        let get = kubectl(
+        let get = kubectl_line(
             view,
             "get secret consul-management-acl -o jsonpath='{.data.token}'",
         );
@@ -105,118 +110,122 @@ fn address_variables(view: &View, server: &Server) -> Vec<String> {
 }
 
 /// Makes a server's own agent leave the cluster and exit.
-pub fn leave(view: &View, server: &str) -> String {
-    exec_consul(view, server, "consul leave")
+pub fn leave(view: &View, server: &str) -> Advice {
+    Advice::command(exec_consul(view, server, "consul leave"))
 }
 
-pub fn force_leave(view: &View, node_name: &str) -> String {
+pub fn force_leave(view: &View, node_name: &str) -> Advice {
     consul_cli(view, &format!("force-leave {}", quoted(node_name)))
 }
 
-pub fn remove_peer(view: &View, id: &str) -> String {
+pub fn remove_peer(view: &View, id: &str) -> Advice {
     consul_cli(
         view,
         &format!("operator raft remove-peer -id={}", quoted(id)),
     )
 }
 
-pub fn set_autopilot_cleanup(view: &View, is_enabled: bool) -> String {
+pub fn set_autopilot_cleanup(view: &View, is_enabled: bool) -> Advice {
     consul_cli(
         view,
         &format!("operator autopilot set-config -cleanup-dead-servers={is_enabled}"),
     )
 }
 
-pub fn bootstrap_acls(view: &View) -> String {
+pub fn bootstrap_acls(view: &View) -> Advice {
     consul_cli(view, "acl bootstrap")
 }
 
 /// Deletes a node from the catalog. A running agent then registers again.
-pub fn deregister(view: &View, node_name: &str) -> String {
+pub fn deregister(view: &View, node_name: &str) -> Advice {
     let body = quoted_json(&json!({"Node": node_name}));
-    exec_consul(
+    Advice::command(exec_consul(
         view,
         reachable_server(view),
         &format!("sh -c '{DEREGISTER}' {body}"),
-    )
+    ))
 }
 
 /// Returns the commands that take a snapshot on a server and download it. They use `-stale`,
 /// because the request would otherwise go to the leader, which may belong to another cluster.
-pub fn save_snapshot(view: &View, server: &str) -> String {
+pub fn save_snapshot(view: &View, server: &str) -> Advice {
     let (file, container) = (format!("{server}.snap"), &view.objects.container().name);
-    format!(
+    Advice::command(format!(
         "{} &&\n{} && gzip -t <{file}",
         exec_consul(
             view,
             server,
             &format!("consul snapshot save -stale /tmp/{file}")
         ),
-        kubectl(
+        kubectl_line(
             view,
             &format!("cp -c {container} {server}:/tmp/{file} {file}")
         )
-    )
+    ))
 }
 
 /// Downloads a server's own copy of the KV store.
-pub fn export_keys(view: &View, server: &str) -> String {
-    format!(
+pub fn export_keys(view: &View, server: &str) -> Advice {
+    Advice::command(format!(
         "{} >{server}-keys.json",
         exec_consul(view, server, "consul kv export -stale")
-    )
+    ))
 }
 
 /// Downloads a server's Raft directory, and verifies that the archive is complete.
-pub fn download_raft_data(view: &View, server: &str) -> String {
+pub fn download_raft_data(view: &View, server: &str) -> Advice {
     let tar = format!("tar c -h -C {} raft", quoted(&view.objects.data_path()));
-    format!(
+    Advice::command(format!(
         "{} >{server}.tar && tar tf {server}.tar >/dev/null",
         exec(view, server, &tar)
-    )
+    ))
 }
 
-pub fn remove_file(view: &View, server: &str, path: &str) -> String {
-    exec(view, server, &format!("rm {}", quoted(path)))
+pub fn remove_file(view: &View, server: &str, path: &str) -> Advice {
+    Advice::command(exec(view, server, &format!("rm {}", quoted(path))))
 }
 
 /// Makes an agent read its config and certificates again. Unlike `consul reload`, the signal needs
 /// neither a token nor a valid certificate.
-pub fn reload(view: &View, server: &str) -> String {
-    exec(view, server, "sh -c 'kill -HUP $(pidof consul)'")
+pub fn reload(view: &View, server: &str) -> Advice {
+    Advice::command(exec(view, server, "sh -c 'kill -HUP $(pidof consul)'"))
 }
 
 /// Creates the token in the Pod's token file again, after prompting for a management token.
-pub fn recreate_server_token(view: &View) -> String {
+pub fn recreate_server_token(view: &View) -> Advice {
     let create = "read -rsp \"management token: \" CONSUL_HTTP_TOKEN; export CONSUL_HTTP_TOKEN; \
                   file=$CONSUL_HTTP_TOKEN_FILE; unset CONSUL_HTTP_TOKEN_FILE; consul acl token \
                   create -policy-name=consul-server -secret=\"$(cat \"$file\")\" >/dev/null";
-    exec(
+    Advice::command(exec(
         view,
         &format!("-it {}", reachable_server(view)),
         &format!("sh -c '{create}'"),
-    )
+    ))
 }
 
 /// Renames a server's keyring files. Its next start creates new ones from the configured key.
-pub fn move_keyring_aside(view: &View, server: &Server) -> String {
+pub fn move_keyring_aside(view: &View, server: &Server) -> Advice {
     let script = r#"for file in "$0"/serf/*.keyring; do mv "$file" "$file.old"; done"#;
     let data_dir = quoted(server.settings.data_path());
-    exec(view, &server.name, &format!("sh -ec '{script}' {data_dir}"))
+    Advice::command(exec(
+        view,
+        &server.name,
+        &format!("sh -ec '{script}' {data_dir}"),
+    ))
 }
 
 /// Makes all agents use the gossip key in a Secret, through the Pod of `consul-secure`.
-pub fn use_gossip_key(view: &View, secret: &str) -> String {
+pub fn use_gossip_key(view: &View, secret: &str) -> Advice {
     let get = format!(r"get secret {secret} -o jsonpath='{{.data.gossip\.json}}'");
     let install = concat!(
         "exec -i deployment/consul-secure -- sh -c 'key=$(jq -r .encrypt); ",
         r#"consul keyring -install="$key" && consul keyring -use="$key"'"#,
     );
-    format!(
+    Advice::command(format!(
         "{} | base64 -d | {}",
-        kubectl(view, &get),
-        kubectl(view, install)
-    )
+        kubectl_line(view, &get),
+        kubectl_line(view, install)
+    ))
 }
 
 #[cfg(test)]

@@ -4,11 +4,12 @@ use super::rollout::with_rollout;
 use super::{kubectl, quoted_json};
 use crate::cluster::View;
 use convene_pod::arguments;
+use convene_report::{Advice, advice};
 use serde_json::{Value, json};
 
 /// Returns the commands that replace one of the agent's flags with the flags in `replacement`.
 /// Only describes the edit if the flag is not a whole argument, as in a script.
-pub fn replace_flag(view: &View, flag: &str, replacement: &[&str]) -> String {
+pub fn replace_flag(view: &View, flag: &str, replacement: &[&str]) -> Advice {
     let object = view.stateful_set_ref();
     let name = flag.split('=').next().unwrap_or(flag);
     let edit = match replacement {
@@ -21,10 +22,10 @@ pub fn replace_flag(view: &View, flag: &str, replacement: &[&str]) -> String {
     };
     with_rollout(
         view,
-        format!(
-            "# {edit}, here and in your manifest\n{}",
+        advice![
+            format!("{edit}, here and in your manifest"),
             kubectl(view, &command)
-        ),
+        ],
     )
 }
 
@@ -88,7 +89,7 @@ mod tests {
         ] {
             let mut object = stateful_set(before);
             let view = view_of(typed(object.clone()));
-            let fix = super::replace_flag(&view, "-dev", &["-server", "-ui"]);
+            let fix = super::replace_flag(&view, "-dev", &["-server", "-ui"]).to_string();
             assert_no_secret(&fix);
             let patch: json_patch::Patch =
                 serde_json::from_str(fix.split('\'').nth(1).unwrap()).unwrap();

@@ -1,16 +1,16 @@
 //! The commands that only show something.
 
-use super::{kubectl, plain_kubectl};
+use super::{cluster_kubectl, kubectl};
 use crate::cluster::slow::SLOW_POD_TIMEOUT;
 use crate::cluster::{Server, View};
-use convene_report::Reason;
+use convene_report::{Advice, Reason, advice};
 
-pub fn describe(view: &View, objects: &str) -> String {
+pub fn describe(view: &View, objects: &str) -> Advice {
     kubectl(view, &format!("describe {objects}"))
 }
 
 /// Shows a per-Pod Service's selector next to its Pod's labels.
-pub fn show_selector(view: &View, server: &str) -> String {
+pub fn show_selector(view: &View, server: &str) -> Advice {
     kubectl(
         view,
         &format!("get service,pod {server} --show-labels -o wide"),
@@ -18,17 +18,19 @@ pub fn show_selector(view: &View, server: &str) -> String {
 }
 
 /// Returns the fix for Pods that Kubernetes is still starting.
-pub fn wait_for_pods(view: &View, slow: &[&Server]) -> String {
+pub fn wait_for_pods(view: &View, slow: &[&Server]) -> Advice {
     let pods: Vec<_> = slow.iter().map(|server| server.name.as_str()).collect();
-    format!(
-        "# wait: provisioning a node, attaching a disk or pulling an image can take {} \
-         minutes. If the Pod is still pending after that, run this check again\n{}",
-        SLOW_POD_TIMEOUT.as_mins(),
-        kubectl(view, &format!("describe pod {}", pods.join(" ")))
-    )
+    advice![
+        format!(
+            "wait: provisioning a node, attaching a disk or pulling an image can take {} minutes. \
+             If the Pod is still pending after that, run this check again",
+            SLOW_POD_TIMEOUT.as_mins()
+        ),
+        describe(view, &format!("pod {}", pods.join(" ")))
+    ]
 }
 
-pub fn logs(view: &View, pod: &str) -> String {
+pub fn logs(view: &View, pod: &str) -> Advice {
     // Include all containers, because convene may be waiting in an init container.
     kubectl(
         view,
@@ -37,12 +39,12 @@ pub fn logs(view: &View, pod: &str) -> String {
 }
 
 /// Returns the command that prints the last log lines of the `consul-secure` Deployment.
-pub fn consul_secure_logs(view: &View) -> String {
+pub fn consul_secure_logs(view: &View) -> Advice {
     kubectl(view, "logs deployment/consul-secure --tail=3")
 }
 
 /// Prints the lines of a server's log that have one of these reasons.
-pub fn logged_reasons(view: &View, server: &str, reasons: &[Reason]) -> String {
+pub fn logged_reasons(view: &View, server: &str, reasons: &[Reason]) -> Advice {
     let patterns: String = reasons.iter().map(|it| format!(" -e {it}")).collect();
     kubectl(
         view,
@@ -50,17 +52,19 @@ pub fn logged_reasons(view: &View, server: &str, reasons: &[Reason]) -> String {
     )
 }
 
-pub fn describe_client(view: &View, namespace: &str, pod: &str) -> String {
-    format!("{} -n {namespace} describe pod {pod}", plain_kubectl(view))
+pub fn describe_client(view: &View, namespace: &str, pod: &str) -> Advice {
+    cluster_kubectl(view, &format!("-n {namespace} describe pod {pod}"))
 }
 
-pub fn client_logs(view: &View, namespace: &str, pod: &str, container: &str) -> String {
-    let kubectl = plain_kubectl(view);
-    format!("{kubectl} -n {namespace} logs {pod} -c {container} --tail=20")
+pub fn client_logs(view: &View, namespace: &str, pod: &str, container: &str) -> Advice {
+    cluster_kubectl(
+        view,
+        &format!("-n {namespace} logs {pod} -c {container} --tail=20"),
+    )
 }
 
 /// Prints the last log line of each backup container, which explains why its step failed.
-pub fn backup_logs(view: &View) -> String {
+pub fn backup_logs(view: &View) -> Advice {
     kubectl(
         view,
         "logs -l app.kubernetes.io/name=consul,app.kubernetes.io/component=backup \

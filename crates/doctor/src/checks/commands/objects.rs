@@ -1,25 +1,25 @@
 //! The commands that change other Kubernetes objects.
 
-use super::{UPDATE_MANIFEST_HINT, kubectl, plain_kubectl, quoted_json};
+use super::{
+    UPDATE_MANIFEST_HINT, cluster_kubectl, kubectl, kubectl_line, plain_kubectl, quoted_json,
+};
 use crate::cluster::View;
 use crate::kubectl::quoted;
+use convene_report::{Advice, advice};
 use serde_json::{Value, json};
 
 /// Returns a `kubectl patch` command, preceded by a reminder to update the manifest.
-pub fn patch(view: &View, object: &str, change: &Value) -> String {
-    format!(
-        "# {UPDATE_MANIFEST_HINT}\n{}",
-        patch_live(view, object, change)
-    )
+pub fn patch(view: &View, object: &str, change: &Value) -> Advice {
+    advice![UPDATE_MANIFEST_HINT, patch_live(view, object, change)]
 }
 
 /// Like [`patch`], for a change that belongs in no manifest.
-pub fn patch_live(view: &View, object: &str, change: &Value) -> String {
+pub fn patch_live(view: &View, object: &str, change: &Value) -> Advice {
     kubectl(view, &format!("patch {object} -p {}", quoted_json(change)))
 }
 
 /// Returns the command that sets `publishNotReadyAddresses` on objects such as `service/consul`.
-pub fn publish_not_ready(view: &View, objects: &str) -> String {
+pub fn publish_not_ready(view: &View, objects: &str) -> Advice {
     patch(
         view,
         objects,
@@ -27,31 +27,44 @@ pub fn publish_not_ready(view: &View, objects: &str) -> String {
     )
 }
 
-pub fn create(view: &View, object: &Value) -> String {
-    format!(
+pub fn create(view: &View, object: &Value) -> Advice {
+    Advice::command(format!(
         "echo {} | {}",
         quoted_json(object),
-        kubectl(view, "create -f -")
-    )
+        kubectl_line(view, "create -f -")
+    ))
 }
 
-pub fn edit(view: &View, object: &str) -> String {
+pub fn edit(view: &View, object: &str) -> Advice {
     kubectl(view, &format!("edit {object}"))
 }
 
-pub fn delete(view: &View, objects: &str) -> String {
-    kubectl(view, &format!("delete {objects}"))
+pub fn delete(view: &View, objects: &str, condition: &str) -> Advice {
+    kubectl(view, &format!("delete {objects}")).only_if(condition)
 }
 
-pub fn delete_client(view: &View, namespace: &str, pod: &str) -> String {
-    format!("{} -n {namespace} delete pod {pod}", plain_kubectl(view))
+pub fn delete_budget(view: &View, name: &str) -> Advice {
+    kubectl(view, &format!("delete poddisruptionbudget {name}"))
 }
 
-pub fn remove_annotation(view: &View, pod: &str, name: &str) -> String {
+/// Makes `consul-secure` issue a new certificate. A Secret that the user manages is not deleted.
+pub fn delete_server_certificate(view: &View) -> Advice {
+    kubectl(
+        view,
+        "delete secret -l app.kubernetes.io/managed-by=consul-secure \
+         --field-selector metadata.name=consul-server-tls",
+    )
+}
+
+pub fn delete_client(view: &View, namespace: &str, pod: &str) -> Advice {
+    cluster_kubectl(view, &format!("-n {namespace} delete pod {pod}"))
+}
+
+pub fn remove_annotation(view: &View, pod: &str, name: &str) -> Advice {
     kubectl(view, &format!("annotate pod {pod} {name}-"))
 }
 
-pub fn create_budget(view: &View, selector: &str) -> String {
+pub fn create_budget(view: &View, selector: &str) -> Advice {
     let (name, selector) = (&view.name, quoted(selector));
     kubectl(
         view,
@@ -60,7 +73,7 @@ pub fn create_budget(view: &View, selector: &str) -> String {
 }
 
 /// Creates a Secret from the file `token`.
-pub fn create_token_secret(view: &View, name: &str) -> String {
+pub fn create_token_secret(view: &View, name: &str) -> Advice {
     kubectl(
         view,
         &format!("create secret generic {name} --from-file=token"),
@@ -68,36 +81,40 @@ pub fn create_token_secret(view: &View, name: &str) -> String {
 }
 
 /// Copies one of the servers' Secrets into `namespace`.
-pub fn copy_secret(view: &View, name: &str, namespace: &str) -> String {
-    let get_secret = kubectl(view, &format!("get secret {name} -o yaml"));
+pub fn copy_secret(view: &View, name: &str, namespace: &str) -> Advice {
+    let get_secret = kubectl_line(view, &format!("get secret {name} -o yaml"));
     // The API server would reject a copy that has these three fields.
     let strip_fields = r"sed '/^  \(namespace\|resourceVersion\|uid\):/d'";
-    format!(
+    Advice::command(format!(
         "{get_secret} | {strip_fields} | {} -n {namespace} apply --server-side --force-conflicts -f -",
         plain_kubectl(view)
-    )
+    ))
 }
 
-pub fn retain_volume(view: &View, volume: &str) -> String {
+pub fn retain_volume(view: &View, volume: &str) -> Advice {
     let change = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
-    format!(
-        "# retain the volume even if its PVC is deleted\n{} patch pv {volume} -p '{change}'",
-        plain_kubectl(view)
-    )
+
+    advice![
+        "retain the volume even if its PVC is deleted",
+        cluster_kubectl(view, &format!("patch pv {volume} -p '{change}'"))
+    ]
 }
 
-pub fn annotate_storage_class(view: &View, class: &str, annotation: &str) -> String {
-    format!(
-        "{} annotate storageclass {class} {annotation}=true --overwrite",
-        plain_kubectl(view)
+pub fn annotate_storage_class(view: &View, class: &str, annotation: &str) -> Advice {
+    cluster_kubectl(
+        view,
+        &format!("annotate storageclass {class} {annotation}=true --overwrite"),
     )
 }
 
 /// Makes Kubernetes delete a node's Pods and detach its volumes immediately. After `kubectl delete
 /// --force`, detaching takes six minutes.
-pub fn mark_out_of_service(view: &View, node: &str) -> String {
-    format!(
-        "{} taint node {node} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute",
-        plain_kubectl(view)
+pub fn mark_out_of_service(view: &View, node: &str) -> Advice {
+    cluster_kubectl(
+        view,
+        &format!("taint node {node} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"),
     )
+    .only_if(format!(
+        "only if {node} is powered off. Remove the taint when the node returns"
+    ))
 }

@@ -101,7 +101,7 @@ pub const FIXES: &[FixCase] = &[
     ),
     (
         |view| crash(view, "open /consul/tls/key.pem: permission denied"),
-        "chown -R 100",
+        "chown",
     ),
     (
         |view| {

@@ -223,5 +223,5 @@ fn sidecar_without_secret_is_reported_immediately_and_not_restarted() {
     assert_eq!(reported_checks(&view), ["GossipKeyDiffers"]);
     let (_, finding) = &findings(&view)[0];
     assert_eq!(finding.object, "pod/app");
-    assert!(!finding.fix.contains("delete pod"));
+    assert!(!finding.fix.to_string().contains("delete pod"));
 }

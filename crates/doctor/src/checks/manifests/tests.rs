@@ -474,8 +474,16 @@ fn running_pod_without_the_templates_volume_is_named_and_never_deleted() {
     assert_eq!(reported_checks(&view), ["DataNotPersistent"]);
     let finding = findings(&view).remove(0).1;
     assert_eq!(finding.object, "pod/consul-server-1 pod/consul-server-2");
-    assert!(finding.fix.contains("docs/statefulset.md#add-volumes"));
-    for fix in [finding.fix, super::commands::delete_all_pods(&view)] {
+    assert!(
+        finding
+            .fix
+            .to_string()
+            .contains("docs/statefulset.md#add-volumes")
+    );
+    for fix in [
+        finding.fix.to_string(),
+        super::commands::delete_all_pods(&view).to_string(),
+    ] {
         assert!(!fix.contains("kubectl"), "{fix}");
     }
 }

@@ -226,7 +226,7 @@ fn unbound_pvc_fix_depends_on_storage_class() {
         json!([{"metadata": {"name": "local-path", "annotations": annotations}, "provisioner": "any"}])
     };
     let suggests_annotation = |classes: Value, requested_class: Value| {
-        let fix = finding(classes, requested_class).fix;
+        let fix = finding(classes, requested_class).fix.to_string();
         fix.contains("annotate storageclass local-path")
     };
     assert!(suggests_annotation(local_path_class("false"), json!(null)));
@@ -249,7 +249,7 @@ fn unbound_pvc_fix_depends_on_storage_class() {
     ] {
         let unbound_finding = finding(classes, requested_class);
         assert!(
-            unbound_finding.fix.contains("describe pvc"),
+            unbound_finding.fix.to_string().contains("describe pvc"),
             "{unbound_finding:?}"
         );
     }
@@ -317,7 +317,7 @@ fn replicas_are_reduced_only_if_the_last_servers_have_no_node() {
             unscheduled_ordinal,
             json!({"spec": {"nodeName": null}, "status": {"conditions": [condition]}}),
         );
-        let fix = findings(&view).remove(0).1.fix;
+        let fix = findings(&view).remove(0).1.fix.to_string();
         assert_eq!(fix.contains("--replicas=2"), expect_scale_down, "{fix}");
     }
 }
@@ -365,7 +365,13 @@ fn privileged_port_error_is_not_mistaken_for_file_permissions() {
     let mut view = example_cluster(3);
     crash(&mut view, "listen udp 0.0.0.0:53: bind: permission denied");
     assert_eq!(reported_checks(&view), ["PodNotRunning"]);
-    assert!(findings(&view)[0].1.fix.contains("ip_unprivileged_port"));
+    assert!(
+        findings(&view)[0]
+            .1
+            .fix
+            .to_string()
+            .contains("ip_unprivileged_port")
+    );
 }
 
 #[test]
@@ -437,7 +443,7 @@ fn fix_waits_for_objects_that_consul_secure_creates() {
     assert!(!advises(&view, "component=secure"));
     add_consul_secure(&mut view);
     assert!(advises(&view, "component=secure"));
-    let logs = super::commands::consul_secure_logs(&view);
+    let logs = super::commands::consul_secure_logs(&view).to_string();
     assert!(!advises(&view, &logs));
     view.objects.consul_secure_pod = typed(json!({"status": {"phase": "Running"}}));
     assert!(advises(&view, &logs));
@@ -475,7 +481,7 @@ fn marker_is_offered_for_deletion_only_if_no_other_pvc_can_have_the_data() {
         view.has_marker = Some(true);
         set_all_waiting(&mut view, Reason::ClusterMarkerExists);
         change(&mut view);
-        let fix = super::volumes_empty(&view).unwrap().fix;
+        let fix = super::volumes_empty(&view).unwrap().fix.to_string();
         assert_eq!(fix.contains("delete configmap"), deletes, "{fix}");
         assert_eq!(fix.contains("--replicas=3"), scales, "{fix}");
     }

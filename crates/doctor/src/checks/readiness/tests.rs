@@ -214,8 +214,8 @@ fn dead_node_has_one_finding_with_a_commented_taint() {
         let finding = findings(&view).remove(0).1;
         assert!(finding.message.contains(DEAD_NODE), "{finding:?}");
         let taint = format!("# kubectl taint node {DEAD_NODE} node.kubernetes.io/out-of-service");
-        assert!(finding.fix.contains(&taint), "{finding:?}");
-        assert!(!finding.fix.contains(" logs "), "{finding:?}");
+        assert!(finding.fix.to_string().contains(&taint), "{finding:?}");
+        assert!(!finding.fix.to_string().contains(" logs "), "{finding:?}");
     }
 }
 

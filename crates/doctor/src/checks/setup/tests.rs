@@ -231,7 +231,11 @@ fn harmful_edits_to_the_examples_are_reported() {
 #[test]
 fn fix_never_publishes_not_ready_addresses_on_the_application_service() {
     let patches_service = |manifest: &str, changes: ManifestEdits<'_>| {
-        let fix = findings(&example(manifest, changes)).remove(0).1.fix;
+        let fix = findings(&example(manifest, changes))
+            .remove(0)
+            .1
+            .fix
+            .to_string();
         fix.contains("patch service/consul ")
     };
     assert!(patches_service(RUN, &[NO_NOT_READY_ADDRESSES]));
@@ -294,7 +298,10 @@ fn reports_expect_above_replicas() {
         agents(&mut view).for_each(|agent| *agent = AgentState::default());
         let (check, finding) = findings(&view).remove(0);
         assert_eq!(check.reason, "NotBootstrapped");
-        assert!(finding.fix.contains("--expect=1"), "{finding:?}");
+        assert!(
+            finding.fix.to_string().contains("--expect=1"),
+            "{finding:?}"
+        );
     }
 }
 
@@ -376,7 +383,7 @@ fn token_fix_patches_each_container_and_suggests_run_in_init_and_exec_modes() {
     ] {
         let mut view = example(manifest, changes);
         enable_acls(&mut view);
-        let fix = findings(&view).remove(0).1.fix;
+        let fix = findings(&view).remove(0).1.fix.to_string();
         // The JSON patch is the first single-quoted argument in the fix.
         let patch = fix.split('\'').nth(1).unwrap();
         assert_eq!(

@@ -73,7 +73,7 @@ const INPUTS: [(&str, ViewMutation); 15] = [
 
 /// Returns faults for the rows that `CASES` does not reach, mostly because they cause several
 /// findings.
-fn further_faults() -> Vec<View> {
+pub(super) fn further_faults() -> Vec<View> {
     let mut views = Vec::new();
     for reason in DIAGNOSED_IN_POD
         .into_iter()

@@ -168,7 +168,10 @@ fn broken_discovery_is_a_warning_until_a_server_needs_it() {
         let (check, finding) = findings(&view).remove(0);
         assert_eq!((check.reason, check.severity), (reason, Error));
         let delete_command = format!("delete pod {} --ignore-not-found", view.servers[1].name);
-        assert!(finding.fix.ends_with(&delete_command), "{finding:?}");
+        assert!(
+            finding.fix.to_string().ends_with(&delete_command),
+            "{finding:?}"
+        );
     }
 }
 
