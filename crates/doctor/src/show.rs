@@ -225,7 +225,25 @@ fn fix(advice: &Advice) -> String {
 /// Returns what `convene doctor` prints.
 pub fn report(view: &View, report: &DoctorReport) -> String {
     let mut lines = vec![format!("{}\n", status_with_header(view))];
-    lines.extend(report.findings.iter().map(finding));
+    let (resolved, others): (Vec<_>, Vec<_>) = report
+        .findings
+        .iter()
+        .partition(|(check, _)| check.is_resolved_by_inject && report.inject_advice.is_some());
+    lines.extend(others.into_iter().map(finding));
+    if let Some(inject) = &report.inject_advice {
+        let heading = terminal::heading("RECOMMENDED: convene inject resolves every finding below");
+        lines.push(format!("{heading}\n{}", fix(inject)));
+        for (check, finding) in resolved {
+            let mut text = problem(check, finding);
+            if finding.fix != *inject {
+                text += &fix(&finding
+                    .fix
+                    .clone()
+                    .only_if("only if you stay without convene:"));
+            }
+            lines.push(text);
+        }
+    }
     for why in &report.not_checked {
         lines.push(wrapped(&format!("not checked: {why}"), "    "));
     }

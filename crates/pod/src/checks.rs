@@ -18,7 +18,7 @@ pub use probes::{
 };
 pub use problem::Problem;
 
-use crate::agent::Agent;
+use crate::agent::{Agent, Form};
 use crate::command::CommandLine;
 use crate::data::DataVolumes;
 use crate::discovery::{DiscoveryService, is_headless, publishes_not_ready};
@@ -206,6 +206,20 @@ pub fn update_strategy(stateful_set: &StatefulSetSpec, replicas: usize) -> Optio
             Problem::UpdateStrategy,
             &format!("with {setting}, the StatefulSet replaces {unavailable} servers at once"),
             "use the updateStrategy RollingUpdate, with maxUnavailable: 1",
+        )
+    })
+}
+
+/// Finds a delay that only servers without convene need.
+pub fn min_ready_seconds(agent: &Agent, stateful_set: &StatefulSetSpec) -> Option<Mistake> {
+    let is_set = stateful_set.min_ready_seconds > Some(0) && stateful_set.replicas != Some(1);
+    (is_set && agent.form != Form::Plain).then(|| {
+        Mistake::new(
+            Problem::MinReadySeconds,
+            "convene does not need minReadySeconds, which from Kubernetes 1.37 lets a rollout \
+             replace all recently started servers at once",
+            "remove minReadySeconds. Keep it only if you are about to remove convene: \
+             docs/migrate.md#remove-convene-from-your-own-statefulset",
         )
     })
 }

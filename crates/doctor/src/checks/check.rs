@@ -110,6 +110,9 @@ pub struct Check {
     /// The errors of which this problem can be a symptom. It is not reported for a server that has
     /// one of them.
     pub(super) explained_by: &'static [Problem],
+    /// Whether `convene inject` resolves the problem, so that its own fix is only for servers that
+    /// stay without convene.
+    pub(crate) is_resolved_by_inject: bool,
     pub(super) find: fn(&View) -> Option<Finding>,
 }
 

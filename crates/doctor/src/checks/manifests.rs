@@ -94,18 +94,14 @@ pub fn readiness_probe(view: &View) -> Option<Finding> {
     if view.rollout.is_on_delete {
         return None;
     }
-    let checks_voter = checks::checks_voter(&view.objects.container().readiness_probe);
+
     let has_min_ready_delay = view
         .objects
         .stateful_set()
         .min_ready_seconds
         .unwrap_or_default()
         >= MIN_READY_SECONDS;
-    // With convene, a rollout is safe regardless of the probe: each server delays its shutdown
-    // until the previously restarted server is a voter again. A cluster marker shows that the
-    // servers use convene. If it is unknown whether the marker exists, assume that they do.
-    let is_rollout_safe = checks_voter || view.has_marker != Some(false);
-    if has_min_ready_delay || is_rollout_safe || !has_multiple_servers(view) {
+    if has_min_ready_delay || is_rollout_safe(view) || !has_multiple_servers(view) {
         return None;
     }
     let patch = commands::patch(
@@ -122,6 +118,27 @@ pub fn readiness_probe(view: &View) -> Option<Finding> {
         patch
     ];
     Some(Finding::for_stateful_set(view, "", fix))
+}
+
+/// Whether a rollout needs no `minReadySeconds`.
+///
+/// With convene, that holds regardless of the probe: each server delays its shutdown until the
+/// previously restarted server is a voter again. A cluster marker shows that the servers use
+/// convene. If it is unknown whether the marker exists, assume that they do.
+fn is_rollout_safe(view: &View) -> bool {
+    checks::checks_voter(&view.objects.container().readiness_probe)
+        || view.has_marker != Some(false)
+}
+
+/// Does not fire where [`readiness_probe`] would advise setting the field again.
+pub fn min_ready_seconds(view: &View) -> Option<Finding> {
+    let mistake = checks::min_ready_seconds(&view.objects.agent(), view.objects.stateful_set())?;
+    let change = json!({"spec": {"minReadySeconds": null}});
+    let fix = advice![
+        mistake.fix,
+        commands::patch(view, &view.stateful_set_ref(), &change)
+    ];
+    is_rollout_safe(view).then(|| Finding::for_stateful_set(view, "", fix))
 }
 
 pub fn update_strategy(view: &View) -> Option<Finding> {
@@ -317,6 +334,20 @@ fn budget_sync_failed(view: &View, budget: &PodDisruptionBudget) -> Option<Findi
     Some(Finding::new(object, details, fix))
 }
 
+pub fn no_disruption_budget(view: &View) -> Option<Finding> {
+    if !matching_budgets(view)?.is_empty() || !has_multiple_servers(view) {
+        return None;
+    }
+    let selector = only_stateful_pods(view.objects.stateful_set().selector.clone());
+    let create = commands::create_budget(view, &Selector::try_from(selector).ok()?.to_string());
+    let fix = commands::helm_fix_or(
+        view,
+        "server.disruptionBudget.enabled: true",
+        advice!["add it to your manifest too", create],
+    );
+    Some(Finding::for_stateful_set(view, "", fix))
+}
+
 pub fn disruption_budget(view: &View) -> Option<Finding> {
     let matching_budgets = matching_budgets(view)?;
     if let [budget] = matching_budgets[..]
@@ -349,21 +380,7 @@ pub fn disruption_budget(view: &View) -> Option<Finding> {
             commands::delete_budget(view, &redundant),
         ));
     }
-    let Some(budget) = matching_budgets.first() else {
-        let selector = only_stateful_pods(view.objects.stateful_set().selector.clone());
-        let selector = Selector::try_from(selector).ok()?;
-        let create = commands::create_budget(view, &selector.to_string());
-        let fix = commands::helm_fix_or(
-            view,
-            "server.disruptionBudget.enabled: true",
-            advice!["add it to your manifest too", create],
-        );
-        return Some(Finding::for_stateful_set(
-            view,
-            "no PodDisruptionBudget selects the servers",
-            fix,
-        ));
-    };
+    let budget = matching_budgets.first()?;
     let status = budget
         .status
         .as_ref()

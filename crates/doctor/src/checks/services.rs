@@ -239,7 +239,7 @@ pub fn service_not_advertised(view: &View) -> Option<Finding> {
 }
 
 /// Returns the advice for servers that do not use convene yet.
-fn add_convene_advice(view: &View) -> Advice {
+pub(super) fn add_convene_advice(view: &View) -> Advice {
     let (prose, arguments) = if view.objects.is_hashicorps_chart() {
         (
             "run the servers with convene, so that each leaves the cluster safely before its \

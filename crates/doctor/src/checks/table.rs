@@ -8,10 +8,12 @@ use super::{
     wrong_answers, zones,
 };
 use crate::cluster::slow::SETTLE_TIME;
-use crate::cluster::{View, WriteAvailability};
+use crate::cluster::{Server, View, WriteAvailability};
+use convene_pod::Form;
+use convene_report::Advice;
 
 macro_rules! checks {
-    ($($reason:ident $severity:ident $relevance:ident [$($need:ident),*] $find:path, $description:literal $(, explained_by [$($cause:ident),+])?;)+) => {
+    ($($reason:ident $severity:ident $relevance:ident [$($need:ident),*] $find:path, $description:literal $(, explained_by [$($cause:ident),+])? $(, resolved_by_inject = $is_resolved:literal)?;)+) => {
         /// All checks, most urgent first.
         pub const CHECKS: &[Check] = &[$(Check {
             problem: Problem::$reason,
@@ -21,13 +23,15 @@ macro_rules! checks {
             description: $description,
             needs: &[$(CheckInput::$need),*],
             explained_by: &[$($(Problem::$cause),+)?],
+            is_resolved_by_inject: false $(|| $is_resolved)?,
             find: $find,
         },)+];
     };
 }
 
 // Each row has the problem, its severity, its `OutageRelevance`, the inputs that are needed to rule
-// it out, the function that looks for it, its description, and any errors that explain it.
+// it out, the function that looks for it, its description, any errors that explain it, and whether
+// `inject` resolves it.
 checks! {
     TwoClusters Error Outage [Agents] agents::two_clusters,
         "The servers belong to different clusters.";
@@ -232,13 +236,17 @@ checks! {
         "The servers cannot discover each other through their Service until they are ready.";
     ReadinessProbe Warning NotUrgent [Marker] manifests::readiness_probe,
         "During a rollout, Kubernetes can restart a server before the previous one is a voter \
-         again.";
+         again.",
+        resolved_by_inject = true;
     WrongAnswers Warning NotUrgent [Services] wrong_answers::early_readiness,
         "A restarted server keeps its vote, and passes its readiness probe before it has caught \
          up. Its Services can then deny data that exists, for example with NXDOMAIN.";
     WrongAnswers Warning NotUrgent [Services, Token, ContainerFiles] wrong_answers::no_read_limit,
         "A restarted server keeps its vote, and answers client agents before it has caught up. \
          They can then deny data that exists, for example with NXDOMAIN.";
+    MinReadySeconds Warning NotUrgent [] manifests::min_ready_seconds,
+        "convene does not need `minReadySeconds`. It slows every rollout, and from Kubernetes 1.37 \
+         lets a rollout replace all recently started servers at once.";
     UpdateStrategy Warning NotUrgent [] manifests::update_strategy,
         "A rollout replaces several servers at once, which can cost the quorum.";
     HostNetworkDns Warning Related [Marker] manifests::host_network_dns,
@@ -248,7 +256,8 @@ checks! {
          without the others.";
     LivenessProbe Warning Related [] manifests::liveness_probe,
         "The liveness probe fails without a leader, so Kubernetes restarts the servers before \
-         they can elect one.";
+         they can elect one.",
+        resolved_by_inject = true;
     Sidecar Warning Related [] mesh::intercepted,
         "A service mesh intercepts the servers' traffic. It accepts connections for a \
          server that is down, and can cut a server off from its peers or the Kubernetes API.";
@@ -300,7 +309,8 @@ checks! {
         "The StatefulSet has more replicas than convene's Role covers. The additional servers \
          cannot read their own Pods, so they cannot tell a restart from a scale-down.";
     ServerAddress Warning NotUrgent [Services] services::server_address,
-        "A server gets a new IP address on every restart, which changes the Raft configuration.";
+        "A server gets a new IP address on every restart, which changes the Raft configuration.",
+        resolved_by_inject = true;
     ServiceNotAdvertised Warning NotUrgent [Services, Agents] services::service_not_advertised,
         "A server has a per-Pod Service but advertises its Pod IP, so it leaves the cluster on \
          every restart.";
@@ -330,6 +340,10 @@ checks! {
          server restart, but the setting has no effect while clients are in the gossip pool.";
     PreStopLeave Warning NotUrgent [Services] services::pre_stop_leave,
         "A server leaves the cluster on every restart, although its address is stable.";
+    DisruptionBudget Warning NotUrgent [DisruptionBudgets] manifests::no_disruption_budget,
+        "No PodDisruptionBudget selects the servers, so a node drain can evict too many of them at \
+         the same time.",
+        resolved_by_inject = true;
     DisruptionBudget Warning NotUrgent [DisruptionBudgets] manifests::disruption_budget,
         "During a node drain, either too many servers can be evicted at the same time, or none \
          can be evicted at all.";
@@ -389,6 +403,8 @@ pub struct DoctorReport {
     pub findings: Vec<(&'static Check, Finding)>,
     /// Why some checks were inconclusive, without duplicates.
     pub not_checked: Vec<String>,
+    /// The common fix of the findings that `inject` resolves.
+    pub inject_advice: Option<Advice>,
 }
 
 /// Runs all checks, and drops or reorders findings so that the most useful one comes first.
@@ -454,7 +470,20 @@ pub fn examine(view: &View) -> DoctorReport {
     {
         findings.truncate(1);
     }
+    report.inject_advice = inject_advice(view, findings);
     report
+}
+
+/// Returns the advice to run `inject`, if that resolves any of the findings. Never for servers that
+/// have convene, or that accept no writes, since `inject` takes a rollout.
+fn inject_advice(view: &View, findings: &[(&Check, Finding)]) -> Option<Advice> {
+    let is_plain =
+        view.objects.agent().form == Form::Plain && !view.servers.iter().any(Server::uses_convene);
+    let helps = findings
+        .iter()
+        .any(|(check, _)| check.is_resolved_by_inject);
+    (is_plain && helps && view.writes() != WriteAvailability::Refused)
+        .then(|| services::add_convene_advice(view))
 }
 
 fn why_writes_are_unknown(view: &View) -> Option<&str> {

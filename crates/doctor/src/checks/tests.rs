@@ -303,6 +303,42 @@ fn fixes_for_hashicorps_chart_use_helm_values() {
 }
 
 #[test]
+fn pasting_the_report_of_plain_servers_does_not_conflict_with_inject() {
+    let commands = |view: &View| {
+        let report = show::report(view, &examine(view));
+        let lines = report
+            .lines()
+            .map(|line| line.trim().trim_start_matches("fix: "));
+        lines.filter(|line| line.starts_with("kubectl")).count()
+    };
+    let mut view = hashicorp_chart_cluster();
+
+    view.objects.budgets = Known::Is(Vec::new());
+    let json = show::report_json(&view, &examine(&view));
+    for reason in ["ReadinessProbe", "ServerAddress", "DisruptionBudget"] {
+        assert!(
+            json["findings"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .any(|it| it["reason"] == reason)
+        );
+    }
+    let report = show::report(&view, &examine(&view));
+    assert_eq!(report.matches("#   convene inject").count(), 1, "{report}");
+    assert_eq!(commands(&view), 0, "{report}");
+
+    // `inject` takes a rollout, which needs a leader.
+    view.edit_container(|it| it.liveness_probe = it.readiness_probe.clone());
+    lose_leader(&mut view);
+    assert_eq!(examine(&view).inject_advice, None);
+
+    let mut view = example_cluster(3);
+    view.objects.budgets = Known::Is(Vec::new());
+    assert_eq!(commands(&view), 1);
+}
+
+#[test]
 fn hashicorps_chart_with_convene_needs_its_probe_only_with_per_pod_services() {
     let mut view = hashicorp_chart_cluster();
     view.has_marker = Some(true);

@@ -66,6 +66,7 @@ fn doctor_checks(servers: &Servers) -> Vec<Mistake> {
         checks::even_servers(replicas),
         checks::claims_deleted(spec),
         checks::update_strategy(spec, replicas),
+        checks::min_ready_seconds(agent, spec),
         (servers.own_budget())
             .and_then(|budget| required_healthy(&budget["spec"], replicas))
             .and_then(|count| checks::disruption_budget(replicas, count)),

@@ -310,3 +310,12 @@ fn host_path_is_reported_unless_each_server_has_its_own_directory() {
         assert_eq!(is_reported, expected, "{set}");
     }
 }
+
+#[test]
+fn min_ready_seconds_is_reported() {
+    for (seconds, expected) in [(30, &["MinReadySeconds"][..]), (0, &[])] {
+        let mut set = plain();
+        set["spec"]["minReadySeconds"] = json!(seconds);
+        assert_eq!(checks(&set.to_string()), expected);
+    }
+}

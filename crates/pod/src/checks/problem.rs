@@ -48,6 +48,7 @@ pub enum Problem {
     LivenessProbe,
     LocksWithClients,
     LogSealed,
+    MinReadySeconds,
     NameCollision,
     NoLeader,
     NoServerFound,

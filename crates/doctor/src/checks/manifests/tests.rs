@@ -48,6 +48,11 @@ pub const CASES: &[CheckCase] = &[
         |view| set_liveness_command(view, &["consul", "version"]),
     ),
     (
+        "MinReadySeconds",
+        |view| view.edit_spec(|it| it.min_ready_seconds = Some(30)),
+        |view| view.edit_spec(|it| it.min_ready_seconds = Some(0)),
+    ),
+    (
         "EvenServers",
         |view| *view = example_cluster(4),
         |view| *view = example_cluster(5),
