@@ -8,9 +8,12 @@ pub type Step = (StepOrder, Advice);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StepOrder {
+    /// The output may be wrong for this cluster, in a way that the manifest does not show.
+    Danger,
+    /// Needs the StatefulSet, which a blocking step may delete.
+    Preparation,
     /// Without this step, `kubectl apply` fails.
     Blocking,
-    Preparation,
     Apply,
     AfterApply,
 }

@@ -10,14 +10,21 @@ use crate::values::{items, name};
 use convene_pod::Form;
 use serde_json::Value;
 
+const RBAC_KINDS: [&str; 3] = ["ServiceAccount", "Role", "RoleBinding"];
+
 /// Returns one line for each change. `before` is the StatefulSet in the input.
 pub fn summarize(before: &Value, plan: &Plan, applied: &Applied) -> Vec<String> {
     let mut lines = stateful_set_changes(before, &applied.set, plan);
     if lines.is_empty() && *before != applied.set {
         lines.push("added the labels, annotations and settings that convene relies on".to_owned());
     }
-    let by_kind = applied.created.chunk_by(|a, b| a["kind"] == b["kind"]);
-    lines.extend(by_kind.map(|objects| added(objects, name(before), plan)));
+    let (access, others): (Vec<_>, Vec<_>) = applied
+        .created
+        .iter()
+        .partition(|object| RBAC_KINDS.iter().any(|kind| object["kind"] == *kind));
+    lines.extend(added_access(&access, name(before)));
+    let by_kind = others.chunk_by(|a, b| a["kind"] == b["kind"]);
+    lines.extend(by_kind.map(|objects| added(objects, plan)));
     for update in &applied.updated {
         lines.push(format!("updated {} {}", title(&update.after), update.why));
     }
@@ -119,26 +126,34 @@ fn stateful_set_changes(before: &Value, after: &Value, plan: &Plan) -> Vec<Strin
     .collect()
 }
 
-/// Describes new objects of one kind.
-fn added(objects: &[Value], stateful_set: &str, plan: &Plan) -> String {
+/// Describes all new RBAC objects in one line.
+fn added_access(objects: &[&Value], stateful_set: &str) -> Option<String> {
+    let mut kinds = RBAC_KINDS.to_vec();
+    kinds.retain(|kind| objects.iter().any(|object| object["kind"] == *kind));
+    let mut purposes = Vec::from_iter(objects.iter().map(|object| {
+        if name(object) == failover_name(stateful_set) {
+            "fail over fast if a node dies"
+        } else {
+            "detect stale data and restart one at a time"
+        }
+    }));
+    purposes.dedup();
+    let (kinds, purposes) = (kinds.join(", "), purposes.join(", and "));
+    (!objects.is_empty())
+        .then(|| format!("added RBAC ({kinds}), so that the servers can {purposes}"))
+}
+
+/// Describes other new objects of one kind.
+fn added(objects: &[&Value], plan: &Plan) -> String {
     let what = match objects[0]["kind"].as_str().unwrap_or_default() {
         "Service" if plan.has_fixed_address => &format!(
             "{} Services, which stay unused while the agent's config sets its address",
             objects.len()
         ),
         "Service" => &format!(
-            "{} Services, so that each server keeps its address and its vote. The servers will \
-             advertise these ClusterIPs, which other datacenters and agents outside Kubernetes \
-             cannot reach",
+            "{} Services, so that each server keeps its address and its vote",
             objects.len()
         ),
-        "ServiceAccount" => "a ServiceAccount, so that only the servers get convene's permissions",
-        "Role" if name(&objects[0]) == failover_name(stateful_set) => {
-            "a Role for fast failover, so that the leader can mark a server on a dead node as not \
-             ready"
-        }
-        "Role" => "a Role, so that the servers can detect stale data and restart one at a time",
-        "RoleBinding" => "a RoleBinding, which gives that Role to the servers",
         "PodDisruptionBudget" => {
             "a PodDisruptionBudget, so that a drain evicts one server at a time"
         }

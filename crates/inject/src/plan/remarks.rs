@@ -4,6 +4,7 @@
 use super::loses_default_token;
 use crate::ports::has_new_udp_port;
 use crate::read::Servers;
+use crate::read::address::fixed_address;
 use crate::read::config::{
     discovery_texts, has_unknown_discovery, port_settings, unseen_config_maps, uses_cloud_auto_join,
 };
@@ -148,6 +149,16 @@ fn external_agents_warning(servers: &Servers) -> Option<String> {
 pub(super) fn steps(servers: &Servers, has_services: bool) -> Vec<Step> {
     let set = name(servers.set);
     let mut steps = Vec::from_iter(recreation_step(servers));
+    let is_address_new =
+        servers.existing_per_pod_service().is_none() && fixed_address(&servers.agent).is_none();
+    if has_services && is_address_new {
+        let text = format!(
+            "Agents outside Kubernetes and other datacenters cannot reach the ClusterIPs that the \
+             servers of {set} will advertise. If you have any, discard this output, and inject the \
+             original manifest with `--pod-services=false`"
+        );
+        steps.push((StepOrder::Danger, text.into()));
+    }
     // A client-side apply merges a Service's ports by number, regardless of their protocol.
     if has_services && has_new_udp_port(&port_settings(&servers.agent)) {
         let text = format!(

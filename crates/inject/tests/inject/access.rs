@@ -148,9 +148,7 @@ fn summary_has_one_line_for_each_change_that_needs_a_review() {
         "preStop",
         "120 s",
         "Parallel",
-        "ServiceAccount",
-        "Role",
-        "RoleBinding",
+        "ServiceAccount, Role, RoleBinding",
         "7 Services",
     ];
     let lines = summary(MANIFEST);

@@ -220,7 +220,7 @@ fn placeholder_does_not_hide_the_rest_of_the_stateful_set() {
 }
 
 #[test]
-fn steps_come_last_and_start_with_the_one_that_blocks_the_apply() {
+fn steps_come_last_and_start_with_the_danger_and_check_before_deleting() {
     let mut set = stateful_set(&json!({"args": ["agent", "-server", "-serf-lan-port=9301"]}));
     set["spec"]["podManagementPolicy"] = json!("OrderedReady");
     set["spec"]["updateStrategy"] = json!({"type": "OnDelete"});
@@ -228,11 +228,12 @@ fn steps_come_last_and_start_with_the_one_that_blocks_the_apply() {
     let (_, steps) = report.split_once("Before you apply:").unwrap();
     let lines = Vec::from_iter(steps.lines().skip(1).map(str::trim));
     let expected = [
-        ("1. ", "Parallel"),
-        ("kubectl delete statefulset ", "--cascade=orphan"),
+        ("1. ", "--pod-services=false"),
         ("2. ", "convene doctor"),
-        ("3. ", "--server-side"),
-        ("4. ", "OnDelete"),
+        ("3. ", "Parallel"),
+        ("kubectl delete statefulset ", "--cascade=orphan"),
+        ("4. ", "--server-side"),
+        ("5. ", "OnDelete"),
     ];
     assert_eq!(lines.len(), expected.len(), "{steps}");
     for (line, (start, word)) in lines.iter().zip(expected) {

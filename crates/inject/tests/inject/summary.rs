@@ -107,3 +107,24 @@ fn summary_names_exactly_the_fields_and_flags_that_change() {
         [""; 0]
     );
 }
+
+#[test]
+fn rbac_has_one_bullet_and_only_new_addresses_are_a_danger() {
+    let options = Options {
+        fast_failover: Some(true),
+        ..Options::default()
+    };
+    let first = try_inject(&plain().to_string(), IMAGE, &options).unwrap();
+    let report = first.report.join("\n");
+    let bullets = report.lines().filter(|line| line.starts_with("  - "));
+    assert_eq!(bullets.filter(|line| line.contains("Role")).count(), 1);
+
+    let without_services = Options {
+        pod_services: Some(false),
+        ..Options::default()
+    };
+    let declined = try_inject(&plain().to_string(), IMAGE, &without_services).unwrap();
+    for output in [inject(&first.manifest), declined] {
+        assert!(!output.report.concat().contains("--pod-services=false"));
+    }
+}
