@@ -108,6 +108,7 @@ pub fn not_running(view: &View) -> Option<Finding> {
             .iter()
             .any(|fragment| why.contains(fragment))
             && view.accepts_writes()
+            && !view.objects.shares_claim(&server.name)
         {
             commands::wipe_server(
                 view,
@@ -152,7 +153,8 @@ pub fn claim_terminating(view: &View) -> Option<Finding> {
         })?;
         let volume = claim.spec.as_ref()?.volume_name.as_ref()?;
         let mut fix = commands::retain_volume(view, volume);
-        if view.servers.len() > 2 {
+        // Deleting the Pods would complete the deletion of a PVC that they share.
+        if view.servers.len() > 2 && !view.objects.shares_claim(&server.name) {
             fix.merge(commands::delete(
                 view,
                 &format!("pod {}", server.name),

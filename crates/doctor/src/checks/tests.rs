@@ -443,6 +443,36 @@ fn wiping_a_server_deletes_only_its_data_pvc() {
     assert_eq!(deleted_pvc("consul agent", "/other"), config_pvc);
 }
 
+#[test]
+fn no_fix_deletes_a_pvc_that_the_servers_share() {
+    // The name makes the PVC look like that of server 1 alone.
+    let claim = json!({"claimName": "data-consul-server-1"});
+    let volume = json!({"name": "data", "persistentVolumeClaim": claim});
+    let share = |view: &mut View| {
+        view.edit_spec(|it| it.volume_claim_templates = None);
+        view.edit_pod_spec(|it| {
+            it.volumes
+                .get_or_insert_default()
+                .push(typed(volume.clone()))
+        });
+    };
+    let mut unshared_deletions = 0;
+    for mut view in faulty_views() {
+        if advises(&view, "pvc/data-consul-server-1") {
+            unshared_deletions += 1;
+            share(&mut view);
+            assert!(!advises(&view, "pvc/"), "{:?}", findings(&view));
+        }
+    }
+    assert_ne!(unshared_deletions, 0);
+
+    let mut view = example_cluster(3);
+    add_claim(&mut view, json!({"deletionTimestamp": JUST_NOW}));
+    assert!(advises(&view, "delete pod"));
+    share(&mut view);
+    assert!(!advises(&view, "delete pod"));
+}
+
 /// Returns a healthy cluster as HashiCorp's chart creates it.
 fn hashicorp_chart_cluster() -> View {
     let labels =

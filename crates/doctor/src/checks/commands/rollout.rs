@@ -1,7 +1,7 @@
 //! The commands that change the StatefulSet or replace its Pods.
 
 use super::{kubectl, kubectl_line, patch, quoted_json};
-use crate::cluster::objects::dedicated_claim;
+
 use crate::cluster::{Server, View, WriteAvailability};
 use convene_report::{Advice, advice};
 use serde_json::{Value, json};
@@ -84,10 +84,19 @@ pub fn delete_pod(view: &View, server: &str) -> Advice {
 }
 
 /// Returns the command that deletes a server's data PVCs and Pod, so that it rejoins with an empty
-/// disk.
+/// disk. It never deletes a PVC that the servers share.
 pub fn wipe_server(view: &View, server: &str, condition: &str) -> Advice {
+    if view.objects.shares_claim(server) {
+        return advice![
+            condition,
+            format!(
+                "move only the data directory of {server} aside, and delete its Pod. Keep the PVC, \
+                 which has the data of the other servers too"
+            )
+        ];
+    }
     let claims: String = (view.objects.data_volumes().all())
-        .filter_map(|volume| Some(format!("pvc/{} ", dedicated_claim(volume, server)?)))
+        .filter_map(|volume| Some(format!("pvc/{} ", view.objects.own_claim(volume, server)?)))
         .collect();
     kubectl(
         view,
