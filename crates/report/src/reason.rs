@@ -476,7 +476,8 @@ reasons! {
     /// convene's state file on the volume is damaged. Consul's data is unaffected. To do: If the
     /// server does not start, see [a damaged state file](../recovery.md#a-damaged-state-file).
     StateFileDamaged => NeedsOperator,
-    /// The volume belongs to another server. To do: Mount this server's volume, or see [restored
+    /// The volume belongs to another server. To do: Give each server its own volume back, as
+    /// `convene doctor` shows for a `hostPath`, or see [restored
     /// volumes](../recovery.md#restored-volumes).
     VolumeOfAnotherServer => NeedsOperator,
     /// The command does not exist.

@@ -562,9 +562,11 @@ fn other_volume(facts: &StartFacts<'_>, state: &PersistedState) -> Decision {
     Decision::Refuse(Failure::new(
         Reason::VolumeOfAnotherServer,
         format!(
-            "this volume belongs to server {}, or is a copy of it, but this server is {}. Mount \
-             the right volume. After a restore, run `convene recover --adopt --yes` on the volume \
-             whose data you want to keep, and set --adopt-volume=fresh on the other servers",
+            "this volume belongs to server {}, or is a copy of it, but this server is {}. Give \
+             each server its own volume back. If they have swapped hostPath directories, `convene \
+             doctor` prints the commands that bind each to its server as a local PersistentVolume. \
+             After a restore, run `convene recover --adopt --yes` on the volume whose data you \
+             want to keep, and set --adopt-volume=fresh on the other servers",
             match &state.node_name {
                 Some(name) => qualified_name(name, state.namespace.as_deref()),
                 None => state.stateful_set.clone().unwrap_or_default(),
