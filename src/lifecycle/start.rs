@@ -215,8 +215,14 @@ async fn wait_for_start<'a>(
             Decision::Start(start) => return Ok((start, facts)),
             Decision::Refuse(blocker) => return Err(blocker),
             Decision::Wait(blocker) => blocker,
-            Decision::RemovePredecessor { leader, blocker } => {
-                remove_predecessor(context, &facts, leader).await;
+            Decision::RemovePredecessor {
+                leader,
+                mut blocker,
+            } => {
+                if remove_predecessor(context, &facts, leader).await {
+                    "waiting for the other servers to replicate the removal of the old Raft peer"
+                        .clone_into(&mut blocker.message);
+                }
                 blocker
             }
         };

@@ -29,8 +29,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Has the leader remove this server's *predecessor*: the Raft peer under which this server was a
 /// member before it lost its data. The server can then join with an empty volume. The peer is
-/// removed by node ID, because its address may have been reassigned.
-pub async fn remove_predecessor(context: &Context, facts: &StartFacts<'_>, leader: IpAddr) {
+/// removed by node ID, because its address may have been reassigned. Returns whether that worked.
+pub async fn remove_predecessor(context: &Context, facts: &StartFacts<'_>, leader: IpAddr) -> bool {
     let config = &context.config;
     let agents = facts
         .discovery
@@ -46,12 +46,14 @@ pub async fn remove_predecessor(context: &Context, facts: &StartFacts<'_>, leade
                 .events
                 .info(Reason::PredecessorRemoved, message)
                 .await;
+            return true;
         }
         Err(failure) if context.may_log() => {
             info!("could not remove this server's old Raft peer: {failure}");
         }
         _ => {}
     }
+    false
 }
 
 /// Returns whether the predecessor was removed.

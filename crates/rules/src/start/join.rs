@@ -88,7 +88,7 @@ fn wait_for_removal(facts: &StartFacts<'_>, leader_peer: &Peer, leader: SocketAd
         let blocker = Failure::new(
             Reason::PredecessorListed,
             format!(
-                "waiting for the leader to remove this server's old Raft peer, since the server \
+                "waiting until no server lists this server's old Raft peer, since the server \
                  starts without its earlier data. {} still lists that peer",
                 listing_peer.name
             ),
