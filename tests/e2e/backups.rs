@@ -36,7 +36,7 @@ fn backup_restores_data_after_all_volumes_are_lost() {
         after.iter().all(|voter| has(&voter.id))
     });
     // Uninstalling Consul keeps its data and the backups, and deletes all other objects.
-    run("operate.md", "Uninstall");
+    run("remove.md", "Uninstall");
     assert_eq!(
         servers.get("statefulsets,cronjobs,services,roles,pdb"),
         [Value::Null; 0]

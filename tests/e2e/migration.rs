@@ -83,7 +83,7 @@ fn migration_guide_adds_convene_to_a_custom_statefulset() {
             "--cascade=orphan",
             &[],
         );
-        for step in ["1. Inject", "4. Apply"] {
+        for step in ["1. Inject", "3. Take a snapshot", "4. Apply"] {
             servers.run_commands("statefulset.md", step).unwrap();
         }
     });
@@ -134,7 +134,7 @@ fn reverting_the_manifest_removes_convene() {
     servers.take_raft_snapshots();
     let writes = servers.under_write_load(|| {
         servers
-            .run_commands("migrate.md", "Remove convene")
+            .run_commands("remove.md", "Remove convene from your own StatefulSet")
             .unwrap();
         servers.wait_for_cluster(3);
     });

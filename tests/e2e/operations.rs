@@ -22,7 +22,7 @@ fn every_command_of_the_runbook_works_and_keeps_the_cluster() {
         ("recovery.md", "A restore deadlocks a server"),
         ("runbook.md", "Start without convene"),
         ("operate.md", "Stop one server"),
-        ("operate.md", "Larger disks"),
+        ("storage.md", "Grow the disks"),
         ("security.md", "A new certificate or agent's token"),
         ("security.md", "A new certificate authority"),
         ("backups.md", "Save or restore a snapshot manually"),

@@ -1,4 +1,4 @@
-//! Tests both forms that `docs/statefulset.md` describes, with ACLs enabled, and its steps that add
+//! Tests both forms that `docs/statefulset.md` describes, with ACLs enabled, and the steps that add
 //! volumes.
 
 use crate::migration::parallel_manifest;
@@ -9,6 +9,7 @@ use support::namespace::{TOKEN, TestNamespace};
 use support::whole_state::Acls;
 
 const PAGE: &str = "statefulset.md";
+const REFERENCE: &str = "reference/inject.md";
 
 fn assert_discovery_commands_find_the_servers(servers: &TestNamespace) {
     let addresses = servers.addresses();
@@ -16,11 +17,11 @@ fn assert_discovery_commands_find_the_servers(servers: &TestNamespace) {
         let is_listed = |ip: &IpAddr| table.split([' ', ',']).any(|cell| cell == ip.to_string());
         addresses.iter().all(is_listed)
     };
-    let table = servers.sh(&block(PAGE, "Discovery", "--discover=k8s:"));
+    let table = servers.sh(&block(REFERENCE, "Discovery", "--discover=k8s:"));
     assert!(lists_all(&table, &addresses), "{table}");
     // CoreDNS caches the response to the first Pod's query for 30 s, and the cluster can form
     // sooner. That response lists only the Pods that had an IP at the time.
-    let in_first_pod = block(PAGE, "Discovery", "--discover=dns:");
+    let in_first_pod = block(REFERENCE, "Discovery", "--discover=dns:");
     servers.wait_for("DNS to return the other servers", || {
         let table = servers.run_script(&in_first_pod, &[]);
         table.is_ok_and(|table| lists_all(&table, &addresses[1..]))
@@ -122,6 +123,7 @@ fn fast_failover_may_patch_only_the_status_of_the_servers_own_pods() {
 
 #[test]
 fn servers_get_their_first_volumes_under_writes() {
+    const PAGE: &str = "storage.md";
     const HEADING: &str = "Add volumes";
     let mut servers = TestNamespace::new(&[]);
     servers.allow_root();

@@ -15,14 +15,16 @@ use support::markdown::{CodeBlock, Markdown};
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 /// The pages on which every untested shell block must state why it is not tested.
-const OPERATIONS_PAGES: [&str; 8] = [
+const OPERATIONS_PAGES: [&str; 10] = [
     "backups.md",
     "errors.md",
     "monitoring.md",
     "operate.md",
     "recovery.md",
+    "remove.md",
     "runbook.md",
     "security.md",
+    "storage.md",
     "upgrade.md",
 ];
 

@@ -359,7 +359,7 @@ reasons! {
     TokenMissing => Usage,
     /// Consul does not know convene's ACL token. To do: Check that it is the token's SecretID, not
     /// its AccessorID. After a snapshot restore, [create the token
-    /// again](../statefulset.md#2-create-an-acl-token).
+    /// again](../statefulset.md#the-acl-token).
     TokenUnknown => Usage,
     /// An environment variable such as `CONSUL_LOCAL_CONFIG` has no effect, because only the
     /// entrypoint of Consul's image reads it. To do: Remove the variable, or move its settings to a

@@ -223,7 +223,7 @@ mod tests {
 
     #[test]
     fn documented_exclusions_leave_no_finding() {
-        let page = include_str!("../../../../docs/install.md");
+        let page = include_str!("../../../../docs/platforms.md");
         let mut blocks = page
             .split("```")
             .filter_map(|it| it.strip_prefix("yaml values"));
