@@ -34,6 +34,7 @@ pub enum LogPattern {
     /// table.
     LeaderNotTracked,
     NoSpace,
+    ReadOnlyFileSystem,
     /// Raft's write-ahead log (WAL) failed to rotate to a new segment. It then rejects all writes
     /// until the agent restarts, even after disk space is freed (raft-wal 0.4.1).
     WalSealed,
@@ -86,6 +87,7 @@ impl LogPattern {
             Self::VoteNotDelivered => &[&["failed to make requestvote rpc", "dial tcp"]],
             Self::LeaderNotTracked => &[&["raft leader not found in server lookup mapping"]],
             Self::NoSpace => &[&["no space left on device"], &["disk quota exceeded"]],
+            Self::ReadOnlyFileSystem => &[&["read-only file system"]],
             Self::WalSealed => &[&["segment is sealed"], &["wal", "rotate error"]],
             // Go formats OS errors as `open /PATH: permission denied`. An ACL denial does not
             // match: it has no path, and continues with a colon and the token.

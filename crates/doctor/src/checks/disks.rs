@@ -113,6 +113,13 @@ pub fn log_stalled(view: &View) -> Option<Finding> {
         if !server.is_stalled || has_just_started || server.is_disk_hung() {
             return None;
         }
+        if let Some(line) = recent_log_line(view, server, LogPattern::ReadOnlyFileSystem) {
+            let fix = advice![
+                "do not stop any other server. The volume of this one has turned read-only",
+                commands::delete_pods(view, &[server]).only_if("repair the volume, and then run")
+            ];
+            return Some((line.text.clone(), fix));
+        }
         let error = recent_log_line(view, server, LogPattern::Error);
         let fix = advice![
             "do not stop any other server. If this one is loading a snapshot, see whether it is \

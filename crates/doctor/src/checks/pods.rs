@@ -17,7 +17,7 @@ use kube::ResourceExt;
 use serde_json::{Value, json};
 
 /// Substrings of errors from Kubernetes or from crashed containers, each with its fix.
-const KNOWN_ERRORS: [(&str, &str); 9] = [
+const KNOWN_ERRORS: [(&str, &str); 10] = [
     (
         "config: Open failed",
         "correct the path of -config-file or -config-dir, or mount the configuration there. \
@@ -54,6 +54,11 @@ const KNOWN_ERRORS: [(&str, &str); 9] = [
         "permission denied",
         "give the container user access to this path. If the path is on a volume, make user 100 \
          the owner of all its files, with chown as root in an init container",
+    ),
+    (
+        "read-only file system",
+        "if the data volume has turned read-only, repair it and delete the Pod. For any other \
+         path, mount a writable volume there",
     ),
     (
         "\" not found",

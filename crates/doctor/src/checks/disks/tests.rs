@@ -90,6 +90,25 @@ pub const CASES: &[CheckCase] = &[
 pub const FIXES: &[FixCase] = &[
     (
         |view| {
+            view.servers[1].is_stalled = true;
+            log(
+                view,
+                "[ERROR] raft: failed to append: write raft.db: read-only file system",
+            );
+        },
+        "delete pod consul-server-1",
+    ),
+    (
+        |view| {
+            crash(
+                view,
+                "Error starting agent: open raft.db: read-only file system",
+            )
+        },
+        "repair it",
+    ),
+    (
+        |view| {
             view.objects.data_dir = Some("/consul/data/a b".to_owned());
             disk(view, 0).used_percent = Some(95);
         },
