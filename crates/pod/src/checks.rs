@@ -219,7 +219,7 @@ pub fn min_ready_seconds(agent: &Agent, stateful_set: &StatefulSetSpec) -> Optio
             "convene does not need minReadySeconds, which from Kubernetes 1.37 lets a rollout \
              replace all recently started servers at once",
             "remove minReadySeconds. Keep it only if you are about to remove convene: \
-             docs/migrate.md#remove-convene-from-your-own-statefulset",
+             docs/remove.md#remove-convene-from-your-own-statefulset",
         )
     })
 }
