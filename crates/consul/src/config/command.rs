@@ -16,6 +16,7 @@ use crate::config::{AgentConfig, DEFAULT_DATA_DIR, Format, absolute_path, parse_
 use crate::env_var;
 use clap::ValueEnum;
 use convene_report::Failure;
+use convene_report::sort::sort_by;
 use flags::{attach_values, config_key};
 use serde_json::{Value, json};
 use std::ffi::{OsStr, OsString};
@@ -316,7 +317,7 @@ impl AgentCommand {
                 .map(|(file, _)| file.to_owned())
                 .filter(|file| file.parent() == Some(path)),
         );
-        files.sort();
+        sort_by(&mut files, Ord::cmp);
         files.dedup();
         self.files.push(path.to_owned());
         self.files.extend_from_slice(&files);

@@ -3,6 +3,7 @@
 use super::SnapshotMeta;
 use crate::{LogPosition, if_exists};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use convene_report::sort::sort_by;
 use crc::{CRC_64_XZ, Crc};
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
@@ -48,7 +49,9 @@ impl Snapshot {
                 crc: meta.crc,
             });
         }
-        snapshots.sort_by(|a, b| (b.position, &b.name).cmp(&(a.position, &a.name)));
+        sort_by(&mut snapshots, |a, b| {
+            (b.position, &b.name).cmp(&(a.position, &a.name))
+        });
         Ok(snapshots)
     }
 

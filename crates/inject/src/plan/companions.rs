@@ -9,6 +9,7 @@ use crate::read::rbac::{custom_role, generated_namesake, generated_replicas, gra
 use crate::values::{is_same_object, name};
 use convene_kubernetes::pod::REACHABLE;
 use convene_pod::DataVolumes;
+use convene_report::sort::sort_by_key;
 use convene_report::{Failure, Reason};
 use serde_json::Value;
 
@@ -92,7 +93,7 @@ fn claims(servers: &Servers, pods: &[String]) -> Vec<String> {
     let mut volumes = DataVolumes::of(&servers.agent, &servers.objects.spec).claims;
     // List them in the order of the claim templates, so that a rerun doesn't change the Role.
     let templates = servers.claim_templates();
-    volumes.sort_by_key(|claim| {
+    sort_by_key(&mut volumes, |claim| {
         let index = templates.iter().position(|it| *it == claim.mount.name);
         index.unwrap_or(usize::MAX)
     });

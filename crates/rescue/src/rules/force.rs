@@ -19,6 +19,7 @@ use convene_doctor::cluster::loss::ServerData;
 use convene_doctor::cluster::{PodState, Server, Storage, Voter, names};
 use convene_doctor::kubectl::quoted;
 use convene_kubernetes::stateful_set::marker_name;
+use convene_report::sort::sort_by_key;
 use k8s_openapi::jiff::SignedDuration;
 use std::collections::BTreeSet;
 
@@ -242,7 +243,9 @@ fn fence_others(situation: &Situation, chosen: &Server) -> RuleResult {
     }
     // A fenced server restarts empty, and then votes for any candidate. Fence the oldest data
     // first, so that a server with an older log cannot win those votes.
-    others.sort_by_key(|server| (server.last_log().is_none(), server.last_log()));
+    sort_by_key(&mut others, |server| {
+        (server.last_log().is_none(), server.last_log())
+    });
     let mut steps = Vec::new();
     for server in others {
         match fence(situation, server)? {

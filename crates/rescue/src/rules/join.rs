@@ -8,6 +8,7 @@ use convene_consul::quorum::is_majority;
 use convene_doctor::checks::{KeySplit, Problem, is_found, servers_that_missed_key_rotation};
 use convene_doctor::cluster::loss::ServerData;
 use convene_doctor::cluster::{Server, View, names};
+use convene_report::sort::sort_by_key;
 use std::cmp::Reverse;
 
 /// Moves aside a gossip key that is no longer configured. Consul keeps using its keyring file after
@@ -152,7 +153,7 @@ fn safe_to_join<'a>(view: &'a View, hub: &'a Server, isolated: &[&'a Server]) ->
         return isolated.to_vec();
     }
     let mut newest_first = isolated.to_vec();
-    newest_first.sort_by_key(|server| Reverse(server.last_log()));
+    sort_by_key(&mut newest_first, |server| Reverse(server.last_log()));
     let mut joining = Vec::new();
     for server in newest_first {
         joining.push(server);
@@ -160,7 +161,7 @@ fn safe_to_join<'a>(view: &'a View, hub: &'a Server, isolated: &[&'a Server]) ->
             joining.pop();
         }
     }
-    joining.sort_by_key(|server| server.ordinal);
+    sort_by_key(&mut joining, |server| server.ordinal);
     joining
 }
 

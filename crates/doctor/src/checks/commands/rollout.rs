@@ -1,6 +1,7 @@
 //! The commands that change the StatefulSet or replace its Pods.
 
 use super::{kubectl, kubectl_line, patch, quoted_json};
+use convene_report::sort::sort_by_key;
 
 use crate::cluster::{Server, View, WriteAvailability};
 use convene_report::{Advice, advice};
@@ -63,7 +64,7 @@ pub fn delete_pods(view: &View, servers: &[&Server]) -> Advice {
     }
     let mut names: Vec<_> = servers.iter().map(|server| server.name.as_str()).collect();
     let leader = view.leader().map(|leader| leader.name.as_str());
-    names.sort_by_key(|name| Some(*name) == leader);
+    sort_by_key(&mut names, |name| Some(*name) == leader);
     advice![
         format!(
             "one at a time, waiting until the previous one is a voter again: {}",
