@@ -243,24 +243,23 @@ impl Collector {
             .filter_map(|server| Some((server.name.clone(), server.last_log()?)))
             .filter(|(_, position)| *position < leader_log)
             .collect();
-        // Store the new responses in a copy. In `view`, a follower's new log position could be
-        // ahead of the leader's earlier one, and would look diverged.
-        let mut later_view = view.clone();
+        // Restore the first responses afterwards. A follower's new log position could be ahead of
+        // the leader's earlier one, and would look diverged.
+        let first_responses = (view.servers.clone(), view.outside_replica_range.clone());
         for delay in STALL_RECHECK_DELAYS {
             if lagging_servers.is_empty() {
-                return;
+                break;
             }
             let _status = StatusLine::show("Waiting for lagging servers to catch up");
             sleep(delay).await;
-            self.query(&mut later_view, |server| {
-                lagging_servers.contains_key(&server.name)
-            })
-            .await;
+            self.query(view, |server| lagging_servers.contains_key(&server.name))
+                .await;
             // Keep only the servers whose logs have not advanced.
             lagging_servers.retain(|name, position| {
-                later_view.server(name).and_then(Server::last_log) == Some(*position)
+                view.server(name).and_then(Server::last_log) == Some(*position)
             });
         }
+        (view.servers, view.outside_replica_range) = first_responses;
         for server in view.all_servers_mut() {
             server.is_stalled = lagging_servers.contains_key(&server.name);
         }
