@@ -154,7 +154,7 @@ async fn prepare_server(context: &Context, lock: Option<File>) -> Result<Prepare
         } else {
             None
         };
-        old_address::announce(context, &facts, node_id, advertise, &own_ips).await;
+        old_address::announce(context, &facts, node_id, advertise).await;
     }
     promotion::record_start(
         &context.data,
@@ -200,7 +200,7 @@ async fn wait_for_start<'a>(
         if !has_announced_predecessor
             && decide(&facts).replaces_predecessor()
             && let Some(advertise) = address.ip
-            && old_address::announce_dead_predecessor(context, &facts, advertise, own_ips).await
+            && old_address::announce_dead_predecessor(context, &facts, advertise).await
         {
             has_announced_predecessor = true;
             continue;

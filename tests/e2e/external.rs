@@ -57,4 +57,10 @@ fn servers_switch_to_load_balancer_addresses() {
             .map(|number| load_balancer_ip(inside[0].ip, number))
             .collect::<Vec<_>>()
     );
+    // Without the announcement, the switch succeeds only if each Pod returns slowly enough for the
+    // peers to suspect it.
+    for voter in outside {
+        let log = servers.kubectl(&format!("logs {} -c consul", voter.name));
+        assert!(log.contains("OldAddressLeft"), "{}", voter.name);
+    }
 }

@@ -47,16 +47,14 @@ pub(super) fn has_changed(
 }
 
 /// Makes the peers accept the address `advertise` immediately. `node_id` is the ID stored with the
-/// server's data, or `None` if it starts empty. `own_ips` has the addresses of its Pod and of its
-/// per-Pod Service.
+/// server's data, or `None` if it starts empty.
 pub(super) async fn announce(
     context: &Context,
     facts: &StartFacts<'_>,
     node_id: Option<&str>,
     advertise: IpAddr,
-    own_ips: &BTreeSet<IpAddr>,
 ) {
-    let announcement = Announcement::new(context, facts, node_id, advertise, own_ips);
+    let announcement = Announcement::new(context, facts, node_id, advertise);
     match announcement.run_with_timeout().await {
         Ok(()) => {}
         // Peers that are not running have no member list to update.
@@ -79,13 +77,12 @@ pub(super) async fn announce_dead_predecessor(
     context: &Context,
     facts: &StartFacts<'_>,
     advertise: IpAddr,
-    own_ips: &BTreeSet<IpAddr>,
 ) -> bool {
     let last_gossip_address = context.data.last_gossip_address(facts.node_name);
     if !has_changed(facts, advertise, last_gossip_address) {
         return false;
     }
-    let mut announcement = Announcement::new(context, facts, None, advertise, own_ips);
+    let mut announcement = Announcement::new(context, facts, None, advertise);
     if !announcement.finds_dead_predecessor().await {
         return false;
     }
@@ -99,7 +96,6 @@ impl<'a> Announcement<'a> {
         facts: &StartFacts<'_>,
         node_id: Option<&'a str>,
         advertise: IpAddr,
-        own_ips: &'a BTreeSet<IpAddr>,
     ) -> Self {
         let serf_port = context.config.serf_port();
         Self {
@@ -107,7 +103,6 @@ impl<'a> Announcement<'a> {
             moved_server: MovedServer {
                 name: context.config.node_name(),
                 node_id,
-                addresses: own_ips,
                 gossip_address: SocketAddr::new(advertise, serf_port),
             },
             // Gossip needs no TLS certificate, so a peer whose status query failed may still

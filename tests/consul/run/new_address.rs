@@ -12,8 +12,9 @@ use std::process::Command;
 use std::time::Duration;
 use support::command::consul_binary;
 use support::http::request;
-use support::local_cluster::{NO_DEAD_SERVER_CLEANUP, three_servers, until_all_ready};
+use support::local_cluster::{NO_DEAD_SERVER_CLEANUP, start_with, three_servers, until_all_ready};
 use support::server::{LocalServer, new_ip};
+use support::stateful_set::{delete, form, installed};
 use support::subcommands::init;
 
 const OLD_KEY: &str = "AQEBAQEBAQEBAQEBAQEBAQ==";
@@ -204,6 +205,29 @@ fn suspect_server_moves_with_a_24_byte_gossip_key() {
     moving.ip = new_ip();
     launcher.run(moving);
     until_accepted(first, moving);
+    assert_eq!(old_address_reasons(moving), ["OldAddressLeft"]);
+}
+
+/// The old ClusterIP still routes to the Pod, so the peers never declare that member dead once the
+/// new agent runs. [`STAYS_SUSPECT`] has the same effect here.
+#[test]
+#[ignore = "needs consul"]
+fn server_moves_from_its_cluster_ip_to_its_load_balancer() {
+    let consul = consul_binary();
+    let (kubernetes, mut servers) = installed::<3>("30s");
+    form(&mut servers, &consul, &[STAYS_SUSPECT]);
+    let [peer, _, moving] = &mut servers;
+    delete(&kubernetes, moving);
+
+    moving.ip = new_ip();
+    let status = json!({"loadBalancer": {"ingress": [{"ip": moving.ip}]}});
+    kubernetes.apply(
+        &format!("services/{}", moving.name),
+        json!({"spec": {"type": "LoadBalancer"}, "status": status}),
+    );
+    kubernetes.create_or_replace_pod(&moving.name, moving.ip);
+    start_with(moving, &consul, &[], &[STAYS_SUSPECT]);
+    until_accepted(peer, moving);
     assert_eq!(old_address_reasons(moving), ["OldAddressLeft"]);
 }
 

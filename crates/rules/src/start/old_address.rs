@@ -6,6 +6,10 @@
 //! convene announces that the member at the old address has left. Consul treats that as a failure:
 //! the server keeps its vote, and the old agent's sessions are invalidated.
 //!
+//! That includes an old address that still routes to this Pod, such as the ClusterIP after a switch
+//! to the load balancer. The new agent would respond to the peers' probes there, so the old member
+//! would never fail, and the peers would reject the new address forever.
+//!
 //! Pod IPs are reused, so an address does not identify a member. This has two consequences:
 //!
 //! - When a member fails, Consul drops whichever server has that address from its routing
@@ -20,15 +24,13 @@
 
 use convene_consul::gossip::{self, GossipMember, KEYRING, MemberState};
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 /// The server that is starting.
 pub struct MovedServer<'a> {
     pub name: &'a str,
     /// `None` if the server starts empty. Any member with its name is then its predecessor.
     pub node_id: Option<&'a str>,
-    /// The addresses of its Pod and of its per-Pod Service.
-    pub addresses: &'a BTreeSet<IpAddr>,
     /// The gossip address that its agent will advertise.
     pub gossip_address: SocketAddr,
 }
@@ -69,10 +71,10 @@ pub enum GossipBlocker {
 impl MovedServer<'_> {
     /// Whether `member` is an earlier agent with this server's name, at another address.
     pub fn is_old_entry(&self, member: &GossipMember) -> bool {
-        let is_at_own_address = member
+        let is_at_new_address = member
             .address()
-            .is_some_and(|address| self.addresses.contains(&address.ip()));
-        member.name == self.name && member.state != MemberState::Left && !is_at_own_address
+            .is_some_and(|address| address.ip() == self.gossip_address.ip());
+        member.name == self.name && member.state != MemberState::Left && !is_at_new_address
     }
 
     /// Whether `member` is another node that is still listed at this server's new address.

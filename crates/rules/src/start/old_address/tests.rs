@@ -4,9 +4,8 @@ use super::MemberState::{Alive, Dead, Left, Suspect};
 use super::*;
 use serde_json::json;
 
-/// The last octets of this server's Pod IP and per-Pod Service IP, and of two earlier addresses.
+/// The last octets of the Pod IP that this server advertises, and of two earlier addresses.
 const POD: u8 = 1;
-const SERVICE: u8 = 2;
 const OLD: u8 = 3;
 const OLDER: u8 = 4;
 
@@ -59,9 +58,6 @@ fn step(node_id: Option<&str>, members: &[GossipMember]) -> Expected {
     let moved_server = MovedServer {
         name: "consul-0",
         node_id,
-        addresses: &[POD, SERVICE]
-            .map(|host| gossip_address_of(host).ip())
-            .into(),
         gossip_address: gossip_address_of(POD),
     };
     match decide(&moved_server, &members.iter().collect::<Vec<_>>()) {
@@ -82,7 +78,7 @@ fn only_unreachable_old_addresses_of_this_node_are_announced() {
         ("forgotten", vec![], Done),
         ("has left", vec![own_entry(OLD, Left)], Done),
         ("at this Pod", vec![own_entry(POD, Dead)], Done),
-        ("at its Service", vec![own_entry(SERVICE, Alive)], Done),
+        ("suspect at this Pod", vec![own_entry(POD, Suspect)], Done),
         ("suspect", vec![own_entry(OLD, Suspect)], announces(&[OLD])),
         (
             "dead",
