@@ -3,7 +3,6 @@
 //! with 64 if the manifest cannot be read or parsed.
 
 use crate::cli::tools::InjectArgs;
-
 use convene_inject::{Options, inject_with_options};
 use convene_report::{Failure, Reason, terminal};
 use std::io::{Error, ErrorKind, IsTerminal, Read, Write, stderr, stdin, stdout};

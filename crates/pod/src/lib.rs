@@ -14,6 +14,7 @@ pub mod discovery;
 mod environment;
 mod files;
 mod image;
+pub mod probes;
 pub mod read_limit;
 pub mod shell;
 pub mod signals;

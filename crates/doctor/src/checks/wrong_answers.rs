@@ -10,7 +10,7 @@ use crate::cluster::{Server, View};
 use convene_pod::checks::may_be_convenes_readiness;
 use convene_pod::discovery::cluster_ips;
 use convene_pod::read_limit::{Obstacle, READ_LIMIT_VAR, keeps_vote};
-use convene_pod::{Form, Setting};
+use convene_pod::{Form, Setting, probes};
 use convene_report::advice;
 use serde_json::json;
 
@@ -29,18 +29,15 @@ pub fn early_readiness(view: &View) -> Option<Finding> {
         return Some(Finding::for_stateful_set(view, "", MOVE_TO_POST_RENDERER));
     }
     let convene = agent.convene();
-    let probe = match convene.probe_port.get() {
-        Some(probe_port) if agent.form == Form::Run && probe_port.ip.is_none() => json!({
-            "$patch": "replace",
-            "httpGet": {"path": "/serving", "port": probe_port.port},
-            "periodSeconds": 1, "timeoutSeconds": 30, "failureThreshold": 2,
-        }),
-        _ => json!({
-            "$patch": "replace",
-            "exec": {"command": [convene.program(), "check", "ready"]},
-            "periodSeconds": 2, "timeoutSeconds": 5, "failureThreshold": 15,
-        }),
+    let mut probe = match convene.probe_port.get() {
+        Some(probe_port) if agent.form == Form::Run && probe_port.ip.is_none() => {
+            probes::http_readiness(probe_port.port)
+        }
+        _ => probes::exec_readiness(convene.program()),
     };
+    probe
+        .as_object_mut()?
+        .insert("$patch".to_owned(), "replace".into());
     let fix = commands::patch_container(view, "readinessProbe", &probe);
     Some(Finding::for_stateful_set(view, "", fix))
 }

@@ -266,7 +266,7 @@ impl Objects {
 
 /// Returns the name of a volume's PVC if it ends with the server's name. Any other PVC may be
 /// shared with other servers.
-pub fn dedicated_claim(volume: MountedVolume, server: &str) -> Option<String> {
+fn dedicated_claim(volume: MountedVolume, server: &str) -> Option<String> {
     volume.claim_name(server).filter(|it| it.ends_with(server))
 }
 

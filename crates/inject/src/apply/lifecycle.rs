@@ -1,11 +1,11 @@
 //! Configures the probes and the preStop hook of the agent's container, depending on how the Pod
 //! runs convene (its [`Form`]).
 
-use super::liveness::{self, http_get};
+use super::liveness;
 use crate::plan::Plan;
 use crate::read::placement::PROBE_PORT_VAR;
 use crate::values::{add_if_missing, command_line, items_mut, object_at, remove};
-use convene_pod::Form;
+use convene_pod::{Form, probes};
 use serde_json::{Map, Value, json};
 
 /// `convene doctor` and Prometheus look the port up by this name.
@@ -44,12 +44,7 @@ fn use_exec_probes(container: &mut Value, form: Form, binary: &str) {
     // Replace any other readiness probe, because `check ready` also releases the restart lock.
     let readiness = command_line(&container["readinessProbe"]["exec"]);
     if !readiness.calls_convene("check") || !readiness.has_word("ready") {
-        container["readinessProbe"] = json!({
-            "exec": {"command": [binary, "check", "ready"]},
-            "periodSeconds": 2,
-            "timeoutSeconds": 5,
-            "failureThreshold": 15,
-        });
+        container["readinessProbe"] = probes::exec_readiness(binary);
     }
     // In the init form, keep the liveness probe: it starts only after `convene init` has
     // finished waiting for the peers.
@@ -81,12 +76,7 @@ fn declare_probe_port(container: &mut Value, port: u16) {
 
 fn use_http_probes(container: &mut Value, port: u16) {
     if container["readinessProbe"]["httpGet"]["port"] != port {
-        container["readinessProbe"] = json!({
-            "httpGet": http_get("/serving", port),
-            "periodSeconds": 1,
-            "timeoutSeconds": 30,
-            "failureThreshold": 2,
-        });
+        container["readinessProbe"] = probes::http_readiness(port);
     }
     if let Some(probe) = container.get_mut("livenessProbe") {
         liveness::use_http(probe, port);

@@ -6,6 +6,7 @@
 //! did before.
 
 use crate::values::command_line;
+use convene_pod::probes::http_get;
 use serde_json::{Value, json};
 
 /// The timing of the probe that replaces the user's.
@@ -30,12 +31,6 @@ pub(super) fn use_http(probe: &mut Value, port: u16) {
         return;
     }
     replace(probe, json!({"httpGet": http_get("/live", port)}));
-}
-
-/// Returns the action of an HTTP probe. It states the default scheme, because Terraform's
-/// `kubernetes_manifest` fails if the API server fills that in when a probe changes its type.
-pub(super) fn http_get(path: &str, port: u16) -> Value {
-    json!({"path": path, "port": port, "scheme": "HTTP"})
 }
 
 /// Makes the probe run `convene check live`, unless it already runs `convene check`.
