@@ -35,7 +35,7 @@ fn doctor_finds_and_fixes_both_causes_and_existing_clients_run_under_convene() {
     servers.apply_manifest(CLIENTS);
     servers.wait_for_rollout("daemonset/consul-client");
     servers
-        .run_commands("statefulset.md", "Run your client agents under convene")
+        .run_commands("applications.md", "Run your client agents under convene")
         .unwrap();
     servers.wait_for("clients that have joined", || {
         let clients = servers.pods("app=client");

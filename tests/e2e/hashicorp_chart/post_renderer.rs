@@ -126,6 +126,12 @@ fn add_restart_and_remove(acls: Acls) {
     let before = release.servers.wait_for_voters(3);
     release.servers.take_raft_snapshots();
     release.sh(&block(GUIDE, ADD, "helm get manifest"));
+    let token = if acls == Acls::On { TOKEN } else { "" };
+    let variables = [("CONSUL_HTTP_TOKEN", token)];
+    release
+        .servers
+        .run_block(GUIDE, ADD, "snapshot save", &variables);
+    release.sh("consul snapshot inspect backup.snap");
     for flags in ["", "--set update=later"] {
         let (fewest_voters, after) = release.upgrade(ADD, flags);
         assert!(fewest_voters >= 2);
