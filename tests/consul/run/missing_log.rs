@@ -194,9 +194,13 @@ impl Outage {
             .each_ref()
             .map(|it| it.ip.to_string())
             .join(",");
+        write_file(&self.servers[2], "convene/start-now", "");
+        // The others now start empty, to vote for it. `recover` refuses while one of them accepts
+        // connections but does not respond yet.
+        for server in &self.servers {
+            server.until_no_leader();
+        }
         let newest = &mut self.servers[2];
-        write_file(newest, "convene/start-now", "");
-        newest.until_no_leader();
         assert_eq!(
             recover(newest, &["--yes", &format!("--lost={lost}")]),
             (0, vec![])
