@@ -57,9 +57,7 @@ use facts::observe;
 use nix::sys::signal::Signal;
 use progress::{LastResorts, WaitReporter};
 use render::{RenderedConfig, write_config};
-use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::net::IpAddr;
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -126,9 +124,7 @@ async fn prepare_server(context: &Context, lock: Option<File>) -> Result<Prepare
     gossip::warn_if_keyring_lacks_configured_key(context);
     warn_if_shutdown_is_bypassed(&context.config);
     let address = wait_for_address(context).await?;
-    let mut own_ips = context.config.own_addresses();
-    own_ips.extend(address.ip.iter().chain(&address.service_ips));
-    let (start, facts) = wait_for_start(context, &address, &own_ips).await?;
+    let (start, facts) = wait_for_start(context, &address).await?;
     snapshot::remove_conflicting(context).await;
     node_id::warn_if_lost_or_overridden(&facts, start);
     // Skip the check if it cannot find anything, or if an API outage would delay the start.
@@ -175,8 +171,9 @@ async fn prepare_server(context: &Context, lock: Option<File>) -> Result<Prepare
 async fn wait_for_start<'a>(
     context: &'a Context,
     address: &Advertised,
-    own_ips: &BTreeSet<IpAddr>,
 ) -> Result<(StartPlan, StartFacts<'a>), Failure> {
+    let mut own_ips = context.config.own_addresses();
+    own_ips.extend(address.ip.iter().chain(&address.service_ips));
     let (mut progress, start_time) = (WaitReporter::new(context), Instant::now());
     let recovery_crash_blocker = pending_recovery::recovery_crash_blocker(context).await;
     let mut decisions = DecisionLog::new("start");
@@ -186,7 +183,7 @@ async fn wait_for_start<'a>(
         if !context.data.has_raft_log()? {
             marker = record_own_loss(context, &marker).await.unwrap_or(marker);
         }
-        let mut facts = observe(context, marker, own_ips, start_time).await?;
+        let mut facts = observe(context, marker, &own_ips, start_time).await?;
         state_file::replace_if_safe(context, &mut facts).await?;
         cancel_obsolete_recovery(context, &mut facts)?;
         if let Some(blocker) = &recovery_crash_blocker

@@ -6,9 +6,9 @@
 //! convene announces that the member at the old address has left. Consul treats that as a failure:
 //! the server keeps its vote, and the old agent's sessions are invalidated.
 //!
-//! That includes an old address that still routes to this Pod, such as the ClusterIP after a switch
-//! to the load balancer. The new agent would respond to the peers' probes there, so the old member
-//! would never fail, and the peers would reject the new address forever.
+//! convene also announces an old address that still routes to this Pod, such as the ClusterIP after
+//! a switch to the load balancer. Otherwise the new agent would respond to the peers' probes there,
+//! the old member would never fail, and the peers would reject the new address forever.
 //!
 //! Pod IPs are reused, so an address does not identify a member. This has two consequences:
 //!

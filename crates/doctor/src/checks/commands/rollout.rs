@@ -1,9 +1,8 @@
 //! The commands that change the StatefulSet or replace its Pods.
 
 use super::{kubectl, kubectl_line, patch, quoted_json};
-use convene_report::sort::sort_by_key;
-
 use crate::cluster::{Server, View, WriteAvailability};
+use convene_report::sort::sort_by_key;
 use convene_report::{Advice, advice};
 use serde_json::{Value, json};
 
