@@ -174,8 +174,12 @@ fn failed_watch_is_logged_with_its_reason() {
 }
 
 #[test]
-fn denied_watch_is_an_error_and_services_stay_registered() {
-    for (status, reason) in [(403, "KubernetesForbidden"), (401, "KubernetesUnavailable")] {
+fn denied_watch_is_an_error_and_an_outage_keeps_the_checks_passing() {
+    for (status, reason, level) in [
+        (403, "KubernetesForbidden", "ERROR"),
+        (401, "KubernetesUnavailable", "ERROR"),
+        (503, "KubernetesUnavailable", "WARN"),
+    ] {
         let updates = Arc::new(AtomicUsize::new(0));
         let seen = Arc::clone(&updates);
         let mut node = node(move |request| {
@@ -194,7 +198,11 @@ fn denied_watch_is_an_error_and_services_stay_registered() {
         };
         until_updated();
         node.kubernetes.fail("GET", "pods", status);
-        assert_eq!(node.sync.until_logged(reason)["level"], "ERROR");
+        assert_eq!(node.sync.until_logged(reason)["level"], level);
+        if level == "ERROR" {
+            // No Pod changes, so the end of the denial causes no event.
+            node.kubernetes.clear_failures();
+        }
         until_updated();
     }
 }

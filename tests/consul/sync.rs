@@ -210,3 +210,38 @@ fn each_change_of_health_is_logged_at_debug() {
         });
     }
 }
+
+#[test]
+#[ignore = "needs consul"]
+fn checks_expire_while_the_watch_is_denied_and_return_afterwards() {
+    let mut node = Node::new(&consul_binary());
+    let annotations =
+        json!({"convene.dev/service-names": "web", "convene.dev/service-check-ttl": "15s"});
+    node.pod("web-1", true, annotations);
+    node.start_sync();
+    node.until_instances("web", &[("web-1", "passing")]);
+    node.kubernetes.fail("GET", "pods", 403);
+    node.until_instances("web", &[("web-1", "critical")]);
+    node.kubernetes.clear_failures();
+    node.until_instances("web", &[("web-1", "passing")]);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn health_is_sent_although_consul_rejects_new_metadata() {
+    let mut node = Node::new(&consul_binary());
+    node.web("web-1", true);
+    node.start_sync();
+    node.until_instances("web", &[("web-1", "passing")]);
+    let invalid = json!({"convene.dev/service-meta": "not.a.valid.key:1"});
+    node.pod("web-1", true, invalid);
+    node.until_event("ServiceRefused");
+    for (is_ready, status) in [(false, "critical"), (true, "passing")] {
+        node.web("web-1", is_ready);
+        node.until_instances("web", &[("web-1", status)]);
+    }
+    // The registration that stays has the old address.
+    let moved = json!({"status": {"podIPs": [{"ip": "10.0.0.2"}]}});
+    node.kubernetes.apply("pods/web-1", moved);
+    node.until_instances("web", &[("web-1", "critical")]);
+}

@@ -9,7 +9,7 @@ pub mod annotations;
 pub mod changes;
 
 use annotations::{PodServices, closed_gates, is_managed_by_sync, parse_services};
-use changes::{AcceptedServices, Rejection, Rejections, ServiceChange, changes};
+use changes::{AcceptedServices, Rejection, Rejections, ServiceChange, changes, outdated};
 use convene_consul::credentials::{Secret, TokenSource};
 use convene_consul::{AgentClient, Error, Health, RegisteredService, Service};
 use convene_kubernetes::Kube;
@@ -26,7 +26,7 @@ use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{debug, error, info, warn};
 
 /// The reconciliation interval while no Pod changes.
@@ -42,8 +42,7 @@ const MAX_BATCH_DURATION: Duration = Duration::from_millis(100);
 /// The maximum number of concurrent requests to the agent, so that one slow request does not delay
 /// the others.
 const MAX_CONCURRENT_REQUESTS: usize = 16;
-/// The minimum time between errors about a denied watch. The watch is retried every 30 to 60 s, so
-/// a lasting denial is logged at least once a minute.
+/// The minimum time between errors about a denied watch.
 const DENIAL_LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The `convene sync` controller for one node.
@@ -90,6 +89,18 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
 
     /// Keeps the agent's services in sync with the node's Pods. Never returns.
     pub async fn run(mut self) -> Infallible {
+        loop {
+            self.reconcile_until_denied().await;
+            sleep(RESYNC_INTERVAL).await;
+        }
+    }
+
+    /// Lists and watches the node's Pods, and returns once the API denies that.
+    ///
+    /// The list then goes stale without limit, while the IP of a deleted Pod can go to another
+    /// workload. So no check is refreshed until a new list succeeds, and the TTLs apply. An outage
+    /// of the API is different: few Pods can change during it, and the last list stays in use.
+    async fn reconcile_until_denied(&mut self) {
         let (pods, writer) = reflector::store();
         let node = self
             .own_pod
@@ -105,7 +116,7 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
             for result in batch {
                 match result {
                     Ok(()) => self.last_progress = Instant::now(),
-                    Err(error) if has_initial_list && is_denied(&error) => self.log_denial(&error),
+                    Err(error) if is_denied(&error) => return self.log_denial(&error),
                     Err(error) => {
                         self.log_failure(watch_error_reason(&error), &error_chain(&error))
                     }
@@ -263,6 +274,7 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
             }
         }
         drop(responses);
+        update_outdated(agent, outdated(&desired, &registered, &self.rejections)).await?;
         for (pod, pod_services) in pods {
             for problem in &pod_services.errors {
                 self.publish(pod, Reason::AnnotationInvalid, problem);
@@ -390,15 +402,13 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
         }
     }
 
-    /// Logs that the list of Pods is stale. Their checks are still refreshed, because a lost
-    /// ClusterRoleBinding affects all nodes together, and must not take every service out of DNS.
     fn log_denial(&mut self, error: &watcher::Error) {
         if Instant::now() >= self.next_denial_log {
             self.next_denial_log = Instant::now() + DENIAL_LOG_INTERVAL;
             error!(
                 reason = %watch_error_reason(error), error = error_chain(error),
-                "the Kubernetes API denies the watch on this node's Pods, so deleted and unready \
-                 Pods stay passing in Consul, and new Pods are not registered. Restore the \
+                "the Kubernetes API denies the watch on this node's Pods, so new Pods are not \
+                 registered, and all services become critical when their TTLs expire. Restore the \
                  ServiceAccount, ClusterRole and ClusterRoleBinding of `convene sync`"
             );
         }
@@ -491,6 +501,18 @@ async fn send_change(agent: &AgentClient, change: ServiceChange<'_>) -> Result<(
             Ok(())
         }
     }
+}
+
+/// Sends the health of [`outdated`] registrations. Their rejection has already been reported.
+async fn update_outdated(agent: &AgentClient, updates: Vec<(&str, Health)>) -> Result<(), Error> {
+    stream::iter(updates.into_iter().map(Ok))
+        .try_for_each_concurrent(MAX_CONCURRENT_REQUESTS, async |(id, health)| {
+            match agent.update_health(id, health).await {
+                Err(Error::Status { .. }) => Ok(()),
+                result => result,
+            }
+        })
+        .await
 }
 
 #[cfg(test)]

@@ -81,10 +81,14 @@ impl RegisteredService {
     /// registered, because any API client can overwrite a registration.
     pub fn matches(&self, service: &Service) -> bool {
         self.name == service.name
-            && self.address == service.address.to_string()
-            && self.port == i64::from(service.port)
+            && self.has_endpoint_of(service)
             && self.tags == service.tags
             && self.meta == service.meta
+    }
+
+    /// Whether this registration has the address and the port of `service`.
+    pub fn has_endpoint_of(&self, service: &Service) -> bool {
+        self.address == service.address.to_string() && self.port == i64::from(service.port)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Computes the difference between the desired services and those registered with the agent.
 //! Performs no I/O.
 
-use convene_consul::{RegisteredService, Service};
+use convene_consul::{Health, RegisteredService, Service};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -105,10 +105,31 @@ pub fn changes<'a>(
         .collect()
 }
 
+/// Returns the ID and the health of each registration that stays in effect because the agent has
+/// rejected its new definition. It is critical if the Pod is no longer at its address and port.
+pub fn outdated<'a>(
+    desired: &'a BTreeMap<String, Service>,
+    registered: &BTreeMap<String, RegisteredService>,
+    rejections: &Rejections,
+) -> Vec<(&'a str, Health)> {
+    let rejected = desired
+        .values()
+        .filter(|it| rejections.contains_key(&it.id));
+    rejected
+        .filter_map(|service| {
+            let health = if registered.get(&service.id)?.has_endpoint_of(service) {
+                service.health
+            } else {
+                Health::Critical
+            };
+            Some((service.id.as_str(), health))
+        })
+        .collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use convene_consul::Health;
     use std::time::Duration;
 
     const TTL: Duration = Duration::from_secs(600);
