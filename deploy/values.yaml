@@ -154,7 +154,7 @@ monitoring:
   # Labels of the PodMonitor and the PrometheusRule. kube-prometheus-stack selects them only if they have the label `{release: NAME}`, with the name of its own Helm release.
   labels: {}
 client:
-  # Runs a Consul client on each node, and makes a restarted server refuse reads until it is ready. The namespace needs the `privileged` Pod Security level.
+  # Runs a Consul client on each node. The namespace needs the `privileged` Pod Security level.
   enabled: false
   # Consul client configuration, like `extraConfig`. It cannot contain secrets, `datacenter`, `domain`, `data_dir` or `ports`.
   extraConfig: {}

@@ -186,14 +186,21 @@ pub struct RunArgs {
         help_heading = "Supervision"
     )]
     pub auto_repair: bool,
-    /// Refuse reads until a restarted server is ready
+    /// Whether a server refuses reads until its log is applied
     ///
-    /// Client agents then retry them on another server instead of getting wrong answers. Requires
-    /// --probe-port.
+    /// Client agents then retry them on another server instead of getting wrong answers. The
+    /// refusal lasts for at most 30 s.
     #[arg(
         long,
         env = "CONVENE_REFUSE_READS_UNTIL_READY",
-        help_heading = "Probes"
+        value_name = "BOOL",
+        default_value = "true",
+        default_missing_value = "true",
+        num_args = 0..=1,
+        require_equals = true,
+        action = ArgAction::Set,
+        value_parser = values::boolean,
+        help_heading = "Supervision"
     )]
     pub refuse_reads_until_ready: bool,
     /// The agent's command

@@ -1,13 +1,14 @@
 //! The data directory: Consul's own files, and the files that convene keeps alongside them.
 //!
-//! convene's files contain no secrets, and those that affect a decision are written atomically. The
-//! agent may run as a different user, so the files are world-readable and belong to the owner of
-//! the data directory.
+//! convene's files that affect a decision are written atomically. The agent may run as a different
+//! user, so the files are world-readable and belong to the owner of the data directory. They contain
+//! no secrets, except for the read limit's, which is then private.
 //!
 //! `docs/reference/files.md` is generated from the doc comments of the path constants.
 
 mod empty_log;
 mod no_follow;
+mod private;
 mod serf;
 mod snapshot;
 mod space;
@@ -38,8 +39,12 @@ pub const NODE_ID: &str = "node-id";
 /// configuration](agent.md#the-agents-configuration).
 pub const RENDERED_CONFIG: &str = command::RENDERED_CONFIG;
 /// The rate limit with which a server refuses reads after its start: see [wrong answers from a
-/// restarted server](../limits.md#wrong-answers-from-a-restarted-server).
+/// restarted server](../limits.md#wrong-answers-from-a-restarted-server). With ACLs, it also has a
+/// temporary `agent_recovery` token, and only the agent's user can read it.
 pub const READ_LIMIT: &str = "convene/read-limit/limit.json";
+/// The tokens that were set through the agent's API. Unless you have turned on
+/// `acl.enable_token_persistence`, convene deletes this file whenever it sets the read limit.
+pub const ACL_TOKENS: &str = "acl-tokens.json";
 /// The state that convene persists across restarts.
 pub const STATE: &str = convene_rules::volume::STATE;
 /// A damaged state file that convene has replaced: see [a damaged state
@@ -98,7 +103,7 @@ const CONSUL_STATE: [&str; 12] = [
     "services",
     "checks",
     "proxies",
-    "acl-tokens.json",
+    ACL_TOKENS,
     "acl-bootstrap-reset",
     "auto-config.json",
     "server_metadata.json",
@@ -491,9 +496,7 @@ impl DataDir {
         {
             return Ok(());
         }
-        if let Some((directory, _)) = name.rsplit_once('/') {
-            self.create_directory(directory)?;
-        }
+        self.create_parent(name)?;
         self.replace(name, text.as_bytes(), |file, _| {
             self.inherit_permissions(file);
             Ok(())
@@ -550,9 +553,7 @@ impl DataDir {
 
     /// Creates a directory below the data directory, including its parents.
     pub fn create_directory(&self, name: &str) -> Result<(), Error> {
-        if let Some((parent, _)) = name.rsplit_once('/') {
-            self.create_directory(parent)?;
-        }
+        self.create_parent(name)?;
         let path = self.path.join(name);
         if may_be_symlink(name) && path.is_symlink() {
             return Ok(());
@@ -568,6 +569,11 @@ impl DataDir {
         // changed the owner of the data directory.
         self.inherit_permissions(&create().map_err(self.error("create", name))?);
         Ok(())
+    }
+
+    fn create_parent(&self, name: &str) -> Result<(), Error> {
+        name.rsplit_once('/')
+            .map_or(Ok(()), |(parent, _)| self.create_directory(parent))
     }
 
     /// Resolves a path below the data directory for a write or a delete.

@@ -17,11 +17,10 @@ use support::writer::Writes;
 /// The target for the longest write pause during graceful shutdowns.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// The setups to compare. Those based on `deploy/server` have targets.
-pub const SETUPS: [(&str, Option<Pace>); 11] = [
+pub const SETUPS: [(&str, Option<Pace>); 10] = [
     ("convene", Some(Pace::NearPlain)),
     ("init-container", Some(Pace::Fixed)),
     (LOCKS, Some(Pace::NearPlain)),
-    (REFUSE_READS, Some(Pace::NearPlain)),
     ("entrypoint-dns", None),
     ("init-container-selector", None),
     ("entrypoint-injected", None),
@@ -34,7 +33,6 @@ pub const SETUPS: [(&str, Option<Pace>); 11] = [
 /// The setups whose servers get new addresses after a kill. They must beat [`CHART_SHAPED`].
 const EXAMPLES: [&str; 2] = ["entrypoint-dns", "init-container-selector"];
 pub const LOCKS: &str = "locks";
-const REFUSE_READS: &str = "refuse-reads";
 const CHART_SHAPED: &str = "chart-shaped";
 /// The fastest setup without convene, and the baseline for a rollout of `deploy/server`.
 const PLAIN_SERVICES: &str = "plain-services";
@@ -244,7 +242,7 @@ pub fn missed_targets(runs: &[ClusterRun]) -> Vec<String> {
                 .wrong_answers
                 .iter()
                 .filter_map(|it| it.through_client);
-            if setup == REFUSE_READS && is_rollout && client_reads.any(|reads| reads.wrong > 0) {
+            if setup == "convene" && is_rollout && client_reads.any(|reads| reads.wrong > 0) {
                 targets.push("no wrong answer through a client agent".to_owned());
             }
             if row == ClusterScenario::SlowRestart && pace.is_some() {

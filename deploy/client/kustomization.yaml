@@ -1,8 +1,7 @@
 # Installs a Consul client on every node. Applications reach it on port 8500 of their node's IP
 # (status.hostIP).
 #     kubectl apply -k deploy/client
-# The namespace needs the privileged Pod Security level, because the client uses a hostPort. Also
-# add components/refuse-reads to the servers.
+# The namespace needs the privileged Pod Security level, because the client uses a hostPort.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -145,9 +145,6 @@ spec:
             - {name: CONSUL_CLIENT_CERT, value: /consul/config/tls.crt}
             - {name: CONSUL_CLIENT_KEY, value: /consul/config/tls.key}
             {{- end }}
-            {{- if and .Values.client.enabled (not (contains "\"name\":\"CONVENE_REFUSE_READS_UNTIL_READY\"" (toJson .Values.extraEnvVars))) }}
-            - {name: CONVENE_REFUSE_READS_UNTIL_READY, value: "true"}
-            {{- end }}
             {{- with .Values.extraEnvVars }}
             {{- toYaml . | nindent 12 }}
             {{- end }}

@@ -16,11 +16,13 @@ use crate::lifecycle::observe::disk::DiskWatcher;
 use crate::lifecycle::observe::{LocalAgent, REPLICATION_TIMEOUT, catch_up, port};
 use crate::lifecycle::rejoin::join_running_servers;
 use crate::lifecycle::wiring;
-use crate::settings::Resolved;
-use crate::volume::DataDir;
+use crate::settings::{Resolved, StartedAgent};
+use crate::volume::{DataDir, READ_LIMIT};
 use convene_kubernetes::pod;
 use convene_report::{Code, Failure, Reason, error_chain};
-use convene_rules::monitor::state::{UNREADY_AFTER, log_stalled_failure, stall_fails_readiness};
+use convene_rules::monitor::state::{
+    ReadResponse, UNREADY_AFTER, log_stalled_failure, reads_refused_failure, stall_fails_readiness,
+};
 use convene_rules::view::{DiskView, ServerAddrs};
 use convene_rules::volume::PersistedState;
 use k8s_openapi::api::core::v1::Pod;
@@ -59,7 +61,7 @@ pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
     let advertise = agent.state.as_ref().and_then(|state| state.advertise);
     observer.state().address.record_current(advertise);
     observer.refresh(args.what).await;
-    match evaluate_probe(args.what, &observer).await {
+    match evaluate_probe(args.what, &agent, &observer).await {
         Ok(line) => {
             print_line!("{line}");
             if observer.state().voter.is_verified() {
@@ -91,7 +93,11 @@ pub(super) async fn check(args: &CheckArgs) -> Result<ExitCode, Failure> {
 
 /// Evaluates a probe. `convene run` keeps earlier results in memory, but each `convene check` is a
 /// new process, so it reads that history from the volume.
-async fn evaluate_probe(probe: Probe, observer: &AgentObserver) -> Result<String, Failure> {
+async fn evaluate_probe(
+    probe: Probe,
+    agent: &StartedAgent,
+    observer: &AgentObserver,
+) -> Result<String, Failure> {
     if probe != Probe::Ready {
         return observer.evaluate(probe);
     }
@@ -108,6 +114,11 @@ async fn evaluate_probe(probe: Probe, observer: &AgentObserver) -> Result<String
         observer.state().voter.restore_success(line);
     }
     let line = observer.evaluate(probe)?;
+    if may_have_read_limit(agent, &data)
+        && local_agent.test_read().await == Some(ReadResponse::Refused)
+    {
+        return Err(reads_refused_failure());
+    }
     let leader = observer.state().agent.leader_status().leader();
     if let Some(leader) = leader
         && is_log_stalled(&local_agent, leader, &data).await
@@ -115,6 +126,14 @@ async fn evaluate_probe(probe: Probe, observer: &AgentObserver) -> Result<String
         return Err(log_stalled_failure(&DiskView::default()));
     }
     Ok(line)
+}
+
+/// Whether a refused read would be due to convene's read limit, and not to a limit of the user's.
+fn may_have_read_limit(agent: &StartedAgent, data: &DataDir) -> bool {
+    agent.command.as_ref().is_some_and(|command| {
+        command.loads_read_limit()
+            && (!command.config.limits_requests() || data.exists(READ_LIMIT).unwrap_or(false))
+    })
 }
 
 /// Collects the inputs of [`stall_fails_readiness`], cheapest first. The modification time of the

@@ -6,24 +6,24 @@ use crate::cli::RunArgs;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::kubernetes::KubeApi;
 use crate::lifecycle::monitor::queries::AgentObserver;
-use crate::lifecycle::monitor::read_limit;
 use crate::lifecycle::observe::disk::DiskWatcher;
 use crate::lifecycle::run::probes::Probes;
 use crate::lifecycle::run::process::{Launch, SignalReceiver, check_executable, exec};
 use crate::lifecycle::run::{
-    Preparation, RunOptions, prepare_start, run as run_agent, run_unprepared, stand_in,
+    Preparation, RunOptions, prepare_start, read_limit, run as run_agent, run_unprepared, stand_in,
     unless_terminated,
 };
+use crate::lifecycle::start::EarlyReads;
 use crate::lifecycle::worker::VolumeWorker;
 use crate::settings::args::StartArgs;
 use crate::settings::{Config, Environment, Resolved, Role, StartedAgent, data_dir_of};
 use convene_consul::config::DEFAULT_DATA_DIR;
 use convene_consul::config::command::AgentCommand;
 use convene_kubernetes::events::{EventType, Events};
+use convene_pod::read_limit::Obstacle;
 use convene_pod::values::ProbePort;
 use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason};
-use convene_rules::start::read_limit::Obstacle;
 use std::process::ExitCode;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -52,9 +52,9 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
         let config = &worker.context().config;
         stand_in::log_start_without_stand_in(config);
         if args.refuse_reads_until_ready && config.is_server() {
-            read_limit::warn_skipped(Obstacle::Exec);
+            read_limit::warn_skipped(Obstacle::NotSupervised);
         }
-        return match prepare_start(&mut signals, &worker, &command).await? {
+        return match prepare_start(&mut signals, &worker, &command, EarlyReads::Answered).await? {
             Preparation::Done(prepared) | Preparation::Recovered(prepared) => Err(exec(
                 &command.words_with_final_argument(&prepared.config.argument),
                 Launch::Prepared,

@@ -20,6 +20,7 @@ mod tasks;
 
 use crate::lifecycle::context::DisklessContext;
 use crate::lifecycle::worker::VolumeWorker;
+use convene_consul::credentials::Secret;
 use convene_report::log::DecisionLog;
 use convene_report::{Failure, Reason};
 use convene_rules::explain;
@@ -46,6 +47,8 @@ pub struct Monitor {
     pub worker: VolumeWorker,
     /// The port on which peers serve `/disk`, assumed to be the same as this server's.
     pub probe_port: Option<u16>,
+    /// The agent's recovery token while it has the read limit, if it has ACLs.
+    pub recovery_token: Option<Secret>,
 }
 
 impl Monitor {

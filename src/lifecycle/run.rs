@@ -2,10 +2,12 @@
 //!
 //! Anything that touches the volume runs on a separate thread: see [`VolumeWorker`].
 
+mod agent_user;
 mod http;
 mod open_query;
 pub mod probes;
 pub mod process;
+pub mod read_limit;
 pub mod recovery_agent;
 pub mod stand_in;
 mod version;
@@ -14,28 +16,27 @@ use super::monitor::queries::AgentObserver;
 use crate::lifecycle::cluster::peers_json;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::executor::restart_on_panic;
-use crate::lifecycle::monitor::{Monitor, read_limit};
+use crate::lifecycle::monitor::Monitor;
+use crate::lifecycle::monitor::read_limit::lift_for_shutdown;
 use crate::lifecycle::observe::disk::DiskWatcher;
-use crate::lifecycle::start::{Prepared, prepare};
+use crate::lifecycle::start::{EarlyReads, Prepared, prepare};
 use crate::lifecycle::stop::{ShutdownOutcome, Trigger, shut_down};
 use crate::lifecycle::worker::VolumeWorker;
 use crate::settings::Role;
 use crate::settings::args::ShutdownArgs;
 use convene_consul::AgentClient;
 use convene_consul::config::command::AgentCommand;
-use convene_consul::config::entrypoint::is_entrypoint;
 use convene_pod::values::ProbePort;
 use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason};
 use convene_rules::monitor::auto_repair::AutoRepair;
 use convene_rules::monitor::restart_cause::RestartCause;
 use convene_rules::monitor::restarts::{NextStart, RestartHistory};
-use convene_rules::start::read_limit::ReadLimitFacts;
 use convene_rules::stop::restore::has_snapshot_timed_out;
 use convene_rules::stop::timing::KILL_AFTER;
 use nix::sys::signal::Signal;
 use probes::Probes;
-use process::{Launch, Process, SignalReceiver, exit_code_of, is_script};
+use process::{Launch, Process, SignalReceiver, exit_code_of};
 use recovery_agent::{RecoveryOutcome, complete_recovery};
 use stand_in::StandIn;
 use std::ffi::OsString;
@@ -96,7 +97,7 @@ enum AfterRun {
 pub enum Preparation {
     Done(Prepared),
     /// Like `Done`, after completing a recovery. The server then has no log left to apply, so it
-    /// needs no [`StandIn`].
+    /// needs neither a [`StandIn`] nor the read limit.
     Recovered(Prepared),
     /// convene received a termination signal, or the recovery agent failed.
     Exit(ExitCode),
@@ -107,10 +108,11 @@ pub async fn prepare_start(
     signals: &mut SignalReceiver,
     worker: &VolumeWorker,
     command: &AgentCommand,
+    early_reads: EarlyReads,
 ) -> Result<Preparation, Failure> {
     let command = command.clone();
     let steps = worker.run(async move |context| {
-        let prepared = prepare(context).await?;
+        let prepared = prepare(context, early_reads).await?;
         if context.config.is_client() || !peers_json::exists(&context.data)? {
             return Ok(Preparation::Done(prepared));
         }
@@ -161,6 +163,7 @@ pub async fn run(
         context,
         worker,
         probe_port: options.probe_port.map(|probe_port| probe_port.port),
+        recovery_token: None,
     };
     let probes = Probes::start(
         options.probe_port,
@@ -180,7 +183,7 @@ pub async fn run(
     };
     loop {
         history.begin_run(&mut monitor.state());
-        let cause = match run_once(&mut signals, &monitor, command, options).await? {
+        let cause = match run_once(&mut signals, &mut monitor, command, options).await? {
             AfterRun::Exit(code) => return Ok(code),
             AfterRun::Restart(cause) => cause,
         };
@@ -211,30 +214,38 @@ pub async fn run(
 /// Prepares, runs and stops the agent once.
 async fn run_once(
     signals: &mut SignalReceiver,
-    monitor: &Monitor,
+    monitor: &mut Monitor,
     command: &AgentCommand,
     options: &RunOptions,
 ) -> Result<AfterRun, Failure> {
-    let Monitor {
-        context, worker, ..
-    } = monitor;
+    let (config, worker) = (&monitor.context.config, &monitor.worker);
     METRICS.set_phase("preparing");
-    // `prepared` also holds the data directory lock, so it must live as long as the agent.
-    let (prepared, stand_in) = match prepare_start(signals, worker, command).await? {
-        Preparation::Done(prepared) => {
-            (prepared, StandIn::for_start(command, &context.config).await)
-        }
-        Preparation::Recovered(prepared) => (prepared, None),
-        Preparation::Exit(code) => return Ok(AfterRun::Exit(code)),
+    let wants_limit = options.refuse_reads_until_ready;
+    let early_reads = if wants_limit && read_limit::obstacle(command).is_none() {
+        EarlyReads::Refused
+    } else {
+        EarlyReads::Answered
     };
+    // `prepared` also holds the data directory lock, so it must live as long as the agent.
+    let (prepared, stand_in, needs_limit) =
+        match prepare_start(signals, worker, command, early_reads).await? {
+            Preparation::Done(prepared) => {
+                let needs_limit = wants_limit && prepared.may_have_log_to_apply;
+                (
+                    prepared,
+                    StandIn::for_start(command, config).await,
+                    needs_limit,
+                )
+            }
+            Preparation::Recovered(prepared) => (prepared, None, false),
+            Preparation::Exit(code) => return Ok(AfterRun::Exit(code)),
+        };
     let argv = command.words_with_final_argument(&prepared.config.argument);
     let mut first_argv = argv.clone();
-    if options.refuse_reads_until_ready {
-        let facts = read_limit_facts(monitor, command, &prepared);
-        match unless_terminated(signals, read_limit::set(monitor, facts)).await {
+    if needs_limit {
+        match unless_terminated(signals, set_read_limit(monitor, command)).await {
             // `convene check` recognizes the rendered config only as the final argument.
-            Ok(Some(flag)) => first_argv.insert(command.words.len(), flag),
-            Ok(None) => {}
+            Ok(flags) => drop(first_argv.splice(command.words.len()..command.words.len(), flags)),
             Err(code) => return Ok(AfterRun::Exit(code)),
         }
     }
@@ -279,29 +290,16 @@ async fn until_restart_is_due(monitor: &Monitor) -> RestartCause {
     }
 }
 
-fn read_limit_facts(
-    monitor: &Monitor,
-    command: &AgentCommand,
-    prepared: &Prepared,
-) -> ReadLimitFacts {
-    let config = &monitor.context.config;
-    ReadLimitFacts {
-        is_client: config.is_client(),
-        has_other_leader: prepared.has_other_leader,
-        has_probe_port: monitor.probe_port.is_some(),
-        has_wrapper: has_wrapper(command),
-        runs_other_programs: command.runs_other_programs(),
-        is_config_complete: !config.may_be_incomplete(),
-        has_request_limits: command.config.limits_requests()
-            || command.flags.get("limits.request_limits").is_some(),
-    }
-}
-
-/// Whether a program other than the entrypoint of Consul's image starts the agent. That includes a
-/// script that is named like Consul's binary.
-fn has_wrapper(command: &AgentCommand) -> bool {
-    let program = command.words.iter().find(|word| !is_entrypoint(word));
-    command.wrapper_word_count() > 0 || program.is_some_and(|it| it != "agent" && is_script(it))
+/// Sets the read limit if that is possible, and returns the agent's flags for it.
+async fn set_read_limit(monitor: &mut Monitor, command: &AgentCommand) -> Vec<OsString> {
+    let command = command.clone();
+    let job = async move |context: &Context| read_limit::set(context, &command).await;
+    let Some(limit) = monitor.worker.run(job).await else {
+        return Vec::new();
+    };
+    monitor.state().record_read_limit();
+    monitor.recovery_token = limit.recovery_token;
+    limit.flags
 }
 
 /// Abandons the shutdown steps, which could block on the disk forever. A server with a hung disk
@@ -415,7 +413,7 @@ impl Supervisor<'_> {
             .worker
             .run(async move |context| shut_down(context, &args, started, trigger).await);
         let mut steps = pin!(async {
-            read_limit::lift_for_shutdown(monitor).await;
+            lift_for_shutdown(monitor).await;
             tokio::select! {
                 outcome = steps => outcome,
                 () = until_disk_hangs(monitor) => skip_shutdown_steps(),

@@ -49,6 +49,7 @@ use convene_rules::cluster::marker::MarkerStatus;
 use convene_rules::cluster::pending_recovery::cancellation_reason;
 use convene_rules::explain;
 use convene_rules::start::promotion::joins_as_non_voter;
+use convene_rules::start::read_limit::{election_blocker, may_have_log_to_apply};
 use convene_rules::start::{
     Decision, Rule, StartFacts, StartPlan, decide, destructive_repair, servers_with_data,
     should_suggest_start_now, start_now,
@@ -70,15 +71,22 @@ const UNWRITABLE_VOLUME_FIX: &str =
 #[derive(Debug)]
 pub struct Prepared {
     pub config: RenderedConfig,
-    /// Whether another server reported itself as the leader.
-    pub has_other_leader: bool,
+    /// Whether this is a server that may have to apply a log before its answers are right.
+    pub may_have_log_to_apply: bool,
     /// The data directory lock, held until the agent has exited.
     pub _lock: Option<File>,
 }
 
+/// What a server will do with reads before it has applied its log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EarlyReads {
+    Answered,
+    Refused,
+}
+
 /// Waits until the agent can start safely, and renders its config. Fails if manual intervention is
 /// needed.
-pub async fn prepare(context: &Context) -> Result<Prepared, Failure> {
+pub async fn prepare(context: &Context, early_reads: EarlyReads) -> Result<Prepared, Failure> {
     if context.config.is_client() {
         return prepare_client(context).await;
     }
@@ -89,7 +97,7 @@ pub async fn prepare(context: &Context) -> Result<Prepared, Failure> {
     // that this server is starting and whether it has data.
     let greeting = advertise::greet(&context.config, context.data.has_raft_log()?);
     tokio::select! {
-        prepared = prepare_server(context, lock) => prepared,
+        prepared = prepare_server(context, lock, early_reads) => prepared,
         never = greeting => match never {},
     }
 }
@@ -113,7 +121,11 @@ async fn lock_data_dir(context: &Context) -> Result<Option<File>, Failure> {
 }
 
 /// Runs the steps listed in the module docs.
-async fn prepare_server(context: &Context, lock: Option<File>) -> Result<Prepared, Failure> {
+async fn prepare_server(
+    context: &Context,
+    lock: Option<File>,
+    early_reads: EarlyReads,
+) -> Result<Prepared, Failure> {
     context.add_to_service().await;
     if let Some(tls) = &context.consul.rpc_tls
         && let Some(problem) = diagnose_certificate(tls, &context.consul.rpc_server_name)
@@ -124,7 +136,7 @@ async fn prepare_server(context: &Context, lock: Option<File>) -> Result<Prepare
     gossip::warn_if_keyring_lacks_configured_key(context);
     warn_if_shutdown_is_bypassed(&context.config);
     let address = wait_for_address(context).await?;
-    let (start, facts) = wait_for_start(context, &address).await?;
+    let (start, facts) = wait_for_start(context, &address, early_reads).await?;
     snapshot::remove_conflicting(context).await;
     node_id::warn_if_lost_or_overridden(&facts, start);
     // Skip the check if it cannot find anything, or if an API outage would delay the start.
@@ -162,7 +174,7 @@ async fn prepare_server(context: &Context, lock: Option<File>) -> Result<Prepare
     let _ = context.data.delete_file(READ_LIMIT);
     Ok(Prepared {
         config: write_config(context, start, &address, &facts.discovery).await?,
-        has_other_leader: facts.discovery.leader().is_some(),
+        may_have_log_to_apply: may_have_log_to_apply(start, context.config.has_unresolved_joins()),
         _lock: lock,
     })
 }
@@ -171,6 +183,7 @@ async fn prepare_server(context: &Context, lock: Option<File>) -> Result<Prepare
 async fn wait_for_start<'a>(
     context: &'a Context,
     address: &Advertised,
+    early_reads: EarlyReads,
 ) -> Result<(StartPlan, StartFacts<'a>), Failure> {
     let mut own_ips = context.config.own_addresses();
     own_ips.extend(address.ip.iter().chain(&address.service_ips));
@@ -203,6 +216,12 @@ async fn wait_for_start<'a>(
             continue;
         }
         let mut decision = decide_start(context, &facts).await?;
+        if let Decision::Start(start) = decision
+            && early_reads == EarlyReads::Refused
+            && let Some(blocker) = election_blocker(&facts, start)
+        {
+            decision = Decision::Wait(blocker);
+        }
         if let Decision::Start(start) = decision {
             missing_log::replace_if_kept(context, start, &mut facts).await?;
             decision = record_start(context, start, &facts, address).await?;
@@ -397,7 +416,7 @@ async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
     delete_one_shot_files(context)?;
     Ok(Prepared {
         config: write_config(context, Rule::Client.start(), &address, &discovery).await?,
-        has_other_leader: false,
+        may_have_log_to_apply: false,
         _lock: lock,
     })
 }

@@ -352,8 +352,7 @@ fn manifests_are_up_to_date() {
         ("deploy/server/services.yaml", server_services(&base)),
         (
             "deploy/server/statefulset.yaml",
-            base.get("consul-server", &["StatefulSet"])
-                .without_lines(&["CONVENE_REFUSE_READS_UNTIL_READY"]),
+            base.get("consul-server", &["StatefulSet"]),
         ),
         ("deploy/sync/access/access.yaml", sync_access(&components)),
     ];

@@ -26,7 +26,6 @@ components:
   {{- range .Values.components }}
   - components/{{ . }}
   {{- end }}
-  - components/refuse-reads
 images:
   - {name: hashicorp/consul, newName: docker.io/hashicorp/consul}
   - {name: rclone/rclone, newName: docker.io/rclone/rclone}

@@ -504,10 +504,6 @@ cases:
     object: DaemonSet consul-client
     field: /spec/template/spec/containers/0/env/4
     expected: {name: CONVENE_AUTO_REPAIR, value: "false"}
-  - values: {client: {enabled: true}}
-    object: StatefulSet consul-server
-    field: /spec/template/spec/containers/0/env/5
-    expected: {name: CONVENE_REFUSE_READS_UNTIL_READY, value: "true"}
   - values: {client: {enabled: true}, extraEnvVars: [{name: CONVENE_REFUSE_READS_UNTIL_READY, value: "false"}]}
     object: StatefulSet consul-server
     field: /spec/template/spec/containers/0/env/5

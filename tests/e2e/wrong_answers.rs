@@ -1,4 +1,4 @@
-//! Tests `doctor`'s fixes against wrong answers, and the guide's step for existing client agents.
+//! Tests `doctor`'s fix for an early readiness probe, and the guide's step for existing client agents.
 
 use support::command::variable;
 use support::namespace::{TestNamespace, address};
@@ -24,7 +24,7 @@ spec:
 ";
 
 #[test]
-fn doctor_finds_and_fixes_both_causes_and_existing_clients_run_under_convene() {
+fn doctor_fixes_an_early_probe_and_existing_clients_run_under_convene() {
     let servers = TestNamespace::new(&[]);
     servers.allow_root();
     let manifest = include_str!("plain.yaml").replace("CONSUL_IMAGE", &variable("CONSUL_IMAGE"));
@@ -44,15 +44,12 @@ fn doctor_finds_and_fixes_both_causes_and_existing_clients_run_under_convene() {
     });
     servers.assert_no_findings("");
 
-    for fault in [
-        "kubectl set env statefulset/consul CONVENE_REFUSE_READS_UNTIL_READY-",
+    servers.sh(
         r#"kubectl patch statefulset consul --type=json -p '[{"op": "replace",
             "path": "/spec/template/spec/containers/0/readinessProbe",
             "value": {"exec": {"command": ["consul", "operator", "raft", "list-peers"]}}}]'"#,
-    ] {
-        servers.sh(fault);
-        servers.wait_for_cluster(3);
-        servers.follow_fix("WrongAnswers", "");
-        assert_eq!(servers.wait_for_cluster(3), voters);
-    }
+    );
+    servers.wait_for_cluster(3);
+    servers.follow_fix("ReadinessProbe", "");
+    assert_eq!(servers.wait_for_cluster(3), voters);
 }

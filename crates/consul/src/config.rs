@@ -12,7 +12,7 @@ pub mod source;
 
 pub use ports::{SERF_PORT, SERVER_PORT};
 
-use crate::credentials::Tls;
+use crate::credentials::{Secret, Tls};
 use crate::is_uuid;
 use clap::ValueEnum;
 use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, Visitor};
@@ -41,6 +41,7 @@ pub struct AgentConfig(Map<String, Value>);
 /// thousands of services fast.
 const USED_SETTINGS: &[&str] = &[
     "acl",
+    "acl_agent_master_token",
     "acl_agent_token",
     "acl_datacenter",
     "acl_default_policy",
@@ -101,6 +102,7 @@ const LIST_SETTINGS: &[&str] = &[
     "retry_join_wan",
     "start_join",
     "start_join_wan",
+    "watches",
 ];
 
 /// The settings in `USED_SETTINGS` and in `tls` that are paths. Consul resolves them against its
@@ -234,6 +236,17 @@ impl AgentConfig {
         self.text("acl.tokens.default").is_some()
     }
 
+    /// The token that grants access to this agent without a leader or any replicated data.
+    pub fn recovery_token(&self) -> Option<Secret> {
+        let token = self.text("acl.tokens.agent_recovery")?;
+        Some(Secret(token.to_owned()))
+    }
+
+    /// Whether tokens that were set through the agent's API survive a reload and a restart.
+    pub fn persists_tokens(&self) -> bool {
+        self.boolean("acl.enable_token_persistence") == Some(true)
+    }
+
     /// Whether the config selects a log store. Otherwise the default depends on Consul's version.
     pub fn selects_log_store(&self) -> bool {
         self.text(LOG_STORE).is_some()
@@ -265,17 +278,25 @@ impl AgentConfig {
     /// Whether the agent may reject a request to leave, or convene may be unable to send it: with
     /// ACLs, with limits on requests or endpoints, or with an API that is not just plain HTTP.
     pub fn may_reject_leave_request(&self) -> bool {
-        let restrictions = [
-            "limits.rpc_rate",
-            "limits.http_max_conns_per_client",
-            "http_config.block_endpoints",
-            "http_config.allow_write_http_from",
-        ];
+        let limits = ["limits.rpc_rate", "limits.http_max_conns_per_client"];
         self.acls_enabled() == Some(true)
-            || restrictions.iter().any(|path| self.get(path).is_some())
+            || limits.iter().any(|path| self.get(path).is_some())
+            || self.restricts_api()
             || self.limits_requests()
             || self.number("ports.http").is_some_and(|port| port <= 0)
             || self.port("ports.https").is_some()
+    }
+
+    /// Whether `http_config` blocks some endpoints, or writes from some addresses.
+    pub fn restricts_api(&self) -> bool {
+        self.get("http_config.block_endpoints").is_some()
+            || self.get("http_config.allow_write_http_from").is_some()
+    }
+
+    /// Whether the agent serves its API, over HTTP or HTTPS.
+    pub fn has_http_api(&self) -> bool {
+        self.number("ports.http").is_none_or(|port| port > 0)
+            || self.get("ports.https").is_some() && self.number("ports.https") != Some(-1)
     }
 
     /// Whether `limits.request_limits` is in effect. Its default mode is `disabled`.
@@ -291,6 +312,13 @@ impl AgentConfig {
             || is_on("enable_script_checks")
             || is_on("enable_local_script_checks")
             || self.boolean("disable_remote_exec") == Some(false)
+    }
+
+    /// Whether a watch has the type `event`.
+    pub fn has_event_watch(&self) -> bool {
+        let watches = self.get("watches").and_then(Value::as_array);
+        let mut watches = watches.into_iter().flatten();
+        watches.any(|watch| watch.get("type").is_some_and(|kind| kind == "event"))
     }
 
     /// The datacenter's name in lowercase, as Consul uses it.

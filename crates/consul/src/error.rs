@@ -76,6 +76,11 @@ impl Error {
         matches!(self, Self::Rpc { message, .. } if message.contains("rate limit exceeded"))
     }
 
+    /// Whether a server is neither in the requested datacenter nor federated with it.
+    pub fn is_unknown_datacenter(&self) -> bool {
+        matches!(self, Self::Rpc { message, .. } if message.contains("No path to datacenter"))
+    }
+
     /// Whether the removal of a Raft peer failed because there is no such peer.
     pub fn is_unknown_raft_peer(&self) -> bool {
         matches!(self, Self::Status { message, .. } if message.contains("not found in the Raft configuration"))

@@ -281,6 +281,17 @@ impl Connection {
         Ok(peers.map(|Peers(peers)| peers).unwrap_or_default())
     }
 
+    /// Returns the Raft peers of the local agent's datacenter, to which a server of another one
+    /// forwards the request. Unlike [`Self::datacenter`], this is exempt from `request_limits`.
+    pub async fn raft_peers_of_local_datacenter(&mut self) -> Result<Vec<SocketAddr>, Error> {
+        let arguments = Arguments {
+            datacenter: self.datacenter.clone(),
+            ..Arguments::default()
+        };
+        let peers: Option<Peers> = self.call("Status.Peers", &arguments).await?;
+        Ok(peers.map(|Peers(peers)| peers).unwrap_or_default())
+    }
+
     pub async fn stats(&mut self) -> Result<RaftStats, Error> {
         self.call("Status.RaftStats", &Arguments::default()).await
     }

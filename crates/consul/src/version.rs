@@ -14,6 +14,11 @@ impl Version {
         self >= Self::OLDEST_SUPPORTED
     }
 
+    /// Whether agents accept `limits.request_limits`. Older ones refuse to start with that setting.
+    pub fn has_request_limits(self) -> bool {
+        self >= Self(1, 15, 0)
+    }
+
     /// Whether agents accept `acl.tokens.dns`. Older ones refuse to start with that setting.
     pub fn has_dns_token(self) -> bool {
         self >= Self(1, 17, 0)
@@ -27,9 +32,10 @@ impl Version {
         Some(Self(next()?, next()?, next()?))
     }
 
-    /// Parses the output of `consul version`.
+    /// Parses the output of `consul version`, which the image's entrypoint may precede with its own.
     pub fn from_cli_output(stdout: &[u8]) -> Option<Self> {
-        Self::parse(str::from_utf8(stdout).ok()?.strip_prefix("Consul v")?)
+        let text = String::from_utf8_lossy(stdout);
+        Self::parse(text.lines().find_map(|it| it.strip_prefix("Consul v"))?)
     }
 }
 
@@ -59,8 +65,8 @@ mod tests {
     }
 
     #[test]
-    fn reads_the_first_line_of_consul_version() {
-        let output = b"Consul v1.16.3\nRevision c9a1c0e5\n";
+    fn reads_the_output_of_consul_version() {
+        let output = b"==> Found address\nConsul v1.16.3\nRevision c9a1c0e5\n";
         assert_eq!(Version::from_cli_output(output), Some(Version(1, 16, 3)));
         assert_eq!(Version::from_cli_output(b"Vault v1.16.3\n"), None);
     }

@@ -17,7 +17,6 @@ use crate::values::{
 };
 use convene_kubernetes::pod::REACHABLE;
 use convene_pod::Image;
-use convene_pod::read_limit::READ_LIMIT_VAR;
 use serde_json::{Map, Value, json};
 use zones::spread_across_zones;
 
@@ -168,10 +167,6 @@ fn patch_pod(plan: &Plan, pod: &mut Value) {
         "env",
         json!({"name": GRACE_PERIOD_VAR, "value": grace_period}),
     );
-    if plan.adds_read_limit {
-        let variable = json!({"name": READ_LIMIT_VAR, "value": "true"});
-        upsert(container, "env", variable);
-    }
     if plan.needs_pod_name {
         let pod_name = json!({
             "name": "POD_NAME",

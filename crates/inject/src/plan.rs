@@ -26,7 +26,6 @@ use convene_pod::{Form, Image};
 use convene_report::{Failure, Reason};
 use failover::FastFailover;
 use init_container::InitContainer;
-use read_limit::ReadLimit;
 use serde_json::Value;
 use token::Token;
 
@@ -48,8 +47,6 @@ pub struct Plan {
     pub token: Option<Token>,
     /// The port of convene's HTTP probes. `None` for exec probes.
     pub probe_port: Option<u16>,
-    /// Whether to turn on `--refuse-reads-until-ready`.
-    pub adds_read_limit: bool,
     /// Whether the preStop hook stays, because it calls `convene leave` or runs a script that may.
     pub keeps_hook: bool,
     /// Whether the containers need `POD_NAME`. With `hostNetwork`, the hostname is the node's.
@@ -110,8 +107,7 @@ impl Plan {
         let failover = FastFailover::new(servers, options, form);
         let mut warnings = remarks::warnings(servers, &placement, &account, has_services);
         warnings.extend(failover.warning());
-        let read_limit = ReadLimit::new(servers, options, form, has_services);
-        warnings.extend(read_limit.warning(servers));
+        warnings.extend(read_limit::warning(servers, form, has_services));
         let mut steps = remarks::steps(servers, has_services);
         steps.extend(failover.step(servers));
         Ok(Self {
@@ -121,7 +117,6 @@ impl Plan {
             init_container,
             token,
             probe_port: probe_port(agent, form),
-            adds_read_limit: read_limit == ReadLimit::Add,
             keeps_hook: form.exits_before_agent() && agent.pre_stop().may_call_leave(),
             needs_pod_name: servers.uses_host_network(),
             grace_period_s: grace_period(servers),

@@ -89,11 +89,6 @@ fn stateful_set_changes(before: &Value, after: &Value, plan: &Plan) -> Vec<Strin
             "set the readiness probe, so that a rollout waits until the server votes",
         ),
         (
-            plan.adds_read_limit,
-            "made a restarted server refuse reads until it is ready, so that client agents get no \
-             wrong answers",
-        ),
-        (
             differs(agent, "livenessProbe"),
             "pointed the liveness probe at convene, so that a waiting server is not killed",
         ),

@@ -1,10 +1,7 @@
-//! Reads from a manifest whether the servers need the *read limit* of `--refuse-reads-until-ready`,
-//! and whether they can have it.
-//!
-//! A server that keeps its vote through a restart answers from an old state until the leader
-//! retries it. One that leaves is contacted as soon as it joins again, so it needs no limit.
+//! Finds what rules out the *read limit*, with which a starting server refuses reads until it has
+//! applied its log. `convene run` inspects its own process, and the tools a manifest.
 
-use crate::agent::{Agent, Form};
+use crate::agent::{Agent, Form, Setting};
 use convene_consul::config::AgentConfig;
 use convene_kubernetes::pod::LEAVE;
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
@@ -12,17 +9,20 @@ use k8s_openapi::api::apps::v1::StatefulSetSpec;
 /// The environment variable of `--refuse-reads-until-ready`.
 pub const READ_LIMIT_VAR: &str = "CONVENE_REFUSE_READS_UNTIL_READY";
 
-/// A part of a manifest that rules the read limit out.
+/// A part of the user's setup that rules the read limit out. The variant names are logged.
+///
+/// So does config that convene cannot read, with which `convene run` starts the command unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Obstacle {
     NotSupervised,
-    NoProbePort,
     Wrapper,
-    OtherPrograms,
+    EventWatch,
     RequestLimits,
-    /// The limit would work, but the reload that lifts it drops any token that was set through the
-    /// agent's API, as by a postStart hook. `convene run` does not check this.
-    UnpersistedTokens,
+    NoApi,
+    /// Only `convene run` detects this obstacle and the following ones.
+    Version,
+    Certificate,
+    NoReload,
 }
 
 impl Obstacle {
@@ -33,49 +33,59 @@ impl Obstacle {
             Some(Self::NotSupervised)
         } else if agent.command.has_agent_wrapper() {
             Some(Self::Wrapper)
-        } else if agent.overrides.get("limits.request_limits").is_some() {
-            Some(Self::RequestLimits)
         } else {
-            Self::in_config(&agent.config)
+            Self::in_config(&agent.config, &agent.overrides)
         }
     }
 
-    /// Finds a setting with which `convene run` ignores the flag.
-    pub fn in_config(config: &AgentConfig) -> Option<Self> {
-        if config.runs_other_programs() {
-            Some(Self::OtherPrograms)
+    /// Finds an obstacle in the agent's settings. `flags` are those that no file can override.
+    pub fn in_config(config: &AgentConfig, flags: &AgentConfig) -> Option<Self> {
+        if config.has_event_watch() {
+            Some(Self::EventWatch)
+        } else if flags.get("limits.request_limits").is_some() {
+            Some(Self::RequestLimits)
         } else {
-            config.limits_requests().then_some(Self::RequestLimits)
+            (!config.has_http_api()).then_some(Self::NoApi)
         }
     }
 
     pub fn cause(self) -> &'static str {
         match self {
             Self::NotSupervised => "convene does not run alongside the agent",
-            Self::NoProbePort => "convene has no probe port",
-            Self::Wrapper => "a wrapper starts the agent",
-            Self::OtherPrograms => "the agent runs watches, script checks or consul exec",
-            Self::RequestLimits => "the agent has request limits of its own",
-            Self::UnpersistedTokens => {
-                "with ACLs, its config reload would drop a token that was set through the agent API"
-            }
+            Self::Wrapper => "a wrapper starts the agent, and may add settings of its own",
+            Self::EventWatch => "a config reload would run the handler of an event watch again",
+            Self::RequestLimits => "an -hcl flag sets limits.request_limits",
+            Self::NoApi => "the agent has no HTTP API, which reports how much it has applied",
+            Self::Version => "`consul version` does not report 1.15 or later",
+            Self::Certificate => "convene cannot use the certificate to query the leader",
+            Self::NoReload => "convene may neither signal the agent nor request a config reload",
         }
     }
 
     pub fn way_out(self) -> &'static str {
         match self {
             Self::NotSupervised => "use convene run as the entrypoint, without --exec",
-            Self::NoProbePort => "set CONVENE_PROBE_PORT to 8510",
             Self::Wrapper => "start Consul directly, or through the entrypoint of its image",
-            Self::OtherPrograms => "move these programs to a client agent",
-            Self::RequestLimits => "remove limits.request_limits",
-            Self::UnpersistedTokens => "turn on acl.enable_token_persistence",
+            Self::EventWatch => "move that watch to a client agent",
+            Self::RequestLimits => "move that setting to a config file",
+            Self::NoApi => "enable ports.http or ports.https",
+            Self::Version => "upgrade Consul, or make the command accept `version` for `agent`",
+            Self::Certificate => "follow the advice of CertificateUnusable",
+            Self::NoReload => "give the container the capability KILL, or run it as Consul's user",
         }
     }
 }
 
+/// Whether the user has turned the read limit off.
+pub fn is_declined(agent: &Agent) -> bool {
+    agent.convene().refuse_reads_until_ready == Setting::Is(false)
+}
+
 /// Whether a server under convene keeps its vote when its Pod is replaced. `advertises_service` is
 /// whether it advertises a per-Pod Service.
+///
+/// Without the limit, such a server answers from an old state until the leader retries it. One that
+/// leaves is contacted as soon as it joins again, and does so only while it replays a long log.
 pub fn keeps_vote(agent: &Agent, stateful_set: &StatefulSetSpec, advertises_service: bool) -> bool {
     let metadata = stateful_set.template.metadata.as_ref();
     let annotation = metadata.and_then(|it| it.annotations.as_ref()?.get(LEAVE));
@@ -85,14 +95,4 @@ pub fn keeps_vote(agent: &Agent, stateful_set: &StatefulSetSpec, advertises_serv
         Some("never") => true,
         _ => advertises_service,
     }
-}
-
-/// Whether the agent keeps the tokens that were set through its API when it reloads its config.
-pub fn persists_tokens(config: &AgentConfig) -> bool {
-    config.boolean("acl.enable_token_persistence") == Some(true)
-}
-
-/// Whether the agent has ACLs, and does not [persist its tokens](persists_tokens).
-pub fn drops_tokens(config: &AgentConfig) -> bool {
-    config.acls_enabled() == Some(true) && !persists_tokens(config)
 }

@@ -132,13 +132,10 @@ reasons! {
     /// Consul 1.22 and later can drop recent intentions when this server starts. To do: If you use
     /// the service mesh, [protect them](../limits.md#entries-that-consul-drops-at-a-start).
     StartCanDropEntries => Success,
-    /// `--refuse-reads-until-ready` has no effect on this start, so client agents can get wrong
-    /// answers from this server for up to 10 s. To do: Remove the cause that the message names, or
-    /// [turn the flag off](../limits.md#wrong-answers-from-a-restarted-server).
+    /// The server answers reads before it has applied its log, so it can give wrong answers for
+    /// some seconds. To do: Remove the cause that the message names, or [accept
+    /// that](../limits.md#wrong-answers-from-a-restarted-server).
     ReadLimitSkipped => Success,
-    /// The server accepts reads from its start despite `--refuse-reads-until-ready`, because no
-    /// other server responded as the leader in time. This is normal if all servers start together.
-    ReadLimitNotSet => Success,
     /// The ServiceAccount lacks the RBAC permission named in the message. convene continues without
     /// the feature that needs it. If that feature is discovery by label selector, convene cannot
     /// find the servers that way. To do: Unless you omitted the permission on purpose, apply
@@ -222,6 +219,10 @@ reasons! {
     /// Another process is using the data directory. To do: Wait. After a forced deletion, the old
     /// Pod keeps running until its grace period expires.
     VolumeInUse => TryAgain,
+    /// The other servers have no leader, but are enough to elect one. This server lets them go
+    /// first, because as their leader it would refuse reads until it has applied its log. To do:
+    /// Nothing. It starts after 15 s at most.
+    ElectionPending => TryAgain,
 
     // Reasons that a probe reports.
     /// No leader is known. To do: Wait 10 s for an election. If there is still no leader, see [no
@@ -233,10 +234,11 @@ reasons! {
     /// The server has not applied the leader's log yet, so stale reads from it would miss data. To
     /// do: Wait.
     NotCaughtUp => Negative,
-    /// The server still refuses reads because of `--refuse-reads-until-ready`. convene lifts that
-    /// limit with a config reload, which can take a few seconds. A leader gives up its leadership
-    /// after 2 s. To do: If this lasts, search the agent's log for "Reload config failed", and
-    /// correct the config. Don't restart the server first, because that config also fails a start.
+    /// The server refuses reads, as it does after a start until it has applied its log. convene
+    /// then reloads its config, which can take a few seconds. A leader gives up its leadership 2 s
+    /// after that request. To do: If this lasts for a minute, search the agent's log for "Reload
+    /// config failed", and correct the config. Don't restart the server first, because that config
+    /// also fails a start.
     ReadsRefused => Negative,
     /// The server is not persisting new writes: its Raft log has been stalled for 30 s while a
     /// majority commits writes without it. To do: Check whether its disk

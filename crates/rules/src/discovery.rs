@@ -79,6 +79,9 @@ pub struct PeerView {
     pub servers: Option<Vec<RaftServer>>,
     /// Whether the server was sent convene's ACL token, and responded that it does not exist.
     pub is_token_unknown: bool,
+    /// Whether the server refused a read, as it does after a start. The names in `servers` may then
+    /// be those of other servers, and its datacenter may be unknown.
+    pub refuses_reads: bool,
     /// The term and index of the server's last log entry.
     pub last_log: Option<LogPosition>,
 }

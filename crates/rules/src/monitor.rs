@@ -10,7 +10,7 @@
 //! | Rejoin a server or a client | It has lost contact with the cluster. | no |
 //! | Turn off autopilot's `cleanup_dead_servers` | A server with a stable address is ready. | no |
 //! | Remove a Raft peer | Its server was scaled down without leaving. | no |
-//! | Reload a server's config, so that it accepts reads | It started with `--refuse-reads-until-ready`, and has caught up, leads, or has been running for 30 s. | no |
+//! | Reload a server's config, so that it accepts reads | It has applied its log since its start, or has been running for 30 s. | no |
 //! | Restart a server | Its per-Pod Service has a new address. | no |
 //! | Restart the container | The StatefulSet was scaled before a cluster had formed. | no |
 //! | Mark another server's Pod as not ready | The leader cannot reach that Pod for 3 s. | yes |
@@ -18,7 +18,7 @@
 //! | Kill the leader | Its disk hangs for `--disk-timeout`. | yes |
 //! | Restart a server | Its Raft log stays stalled after its volume was full. | yes |
 //! | Transfer leadership, or restart the leader | Replication to a follower stays stuck after that follower's volume was full. | yes |
-//! | Transfer leadership, or restart the leader | It still refuses reads after 2 s, because that reload is slow or fails. | yes |
+//! | Transfer leadership, or restart the leader | It still refuses reads 2 s after that request, because the reload is slow or fails. | yes |
 //! | Restart a server | It cannot forward requests to the leader for 60 s. | yes |
 //! | Restart a client | Its gossip has shut down, or rejoining has not helped for 60 s. | yes |
 //!

@@ -1,6 +1,5 @@
-# For deploy/server, if the cluster has client agents: a restarted server refuses reads until it is
-# ready, so that the clients retry them on another server instead of getting wrong answers. This has
-# no effect with components/init-container. See docs/limits.md#wrong-answers-from-a-restarted-server.
+# For deploy/server: states the default, with which a starting server refuses reads until it has
+# applied its log. See docs/limits.md#wrong-answers-from-a-restarted-server.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:

@@ -1,83 +1,103 @@
-//! Sets, lifts and tests the [read limit](convene_rules::start::read_limit).
-//!
-//! The limit is a file in a config directory of its own, because a reload cannot take back a flag,
-//! and fails if a `-config-file` is missing. The directory therefore stays.
+//! Watches a server that has the [read limit](convene_rules::start::read_limit), and lifts it.
 
 use super::Monitor;
-use crate::lifecycle::context::Context;
 use crate::lifecycle::observe::port;
 use crate::volume::READ_LIMIT;
-use convene_consul::config::command::{READ_LIMIT_DIR, RunningAgent};
+use convene_consul::config::command::RunningAgent;
+use convene_consul::credentials::TokenSource;
+use convene_consul::{AgentClient, AgentSelf, Error};
 use convene_report::{Reason, error_chain};
 use convene_rules::monitor::read_limit::{LiftTrigger, lift_trigger, must_reload_for_shutdown};
-use convene_rules::monitor::state::ReadLimit;
-use convene_rules::start::read_limit::{Obstacle, ReadLimitFacts, ReadLimitPlan, plan};
+use convene_rules::monitor::readiness::FsmSample;
+use convene_rules::monitor::state::LogProgress;
 use nix::sys::signal::{Signal, kill, raise};
 use nix::unistd::Pid;
-use std::ffi::OsString;
+use std::net::SocketAddr;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-const CONFIG: &str =
-    r#"{"limits": {"request_limits": {"mode": "enforcing", "read_rate": 0, "write_rate": -1}}}"#;
-/// How long a shutdown waits for the file to be deleted. The disk may hang.
-const DELETE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the lift may delay a shutdown. The disk or the agent may hang.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long an agent without many services takes for a reload.
+const RELOAD_TIME: Duration = Duration::from_millis(50);
 
-pub fn warn_skipped(obstacle: Obstacle) {
-    warn!(
-        reason = %Reason::ReadLimitSkipped, ?obstacle,
-        "ignoring --refuse-reads-until-ready: {obstacle}"
-    );
+/// Records whether the server has applied the leader's log. Unlike the readiness check, this also
+/// works for a non-voter, and never settles for entries that were only received.
+pub async fn query_progress(monitor: &Monitor) {
+    let Some(leader) = monitor.state().agent.leader_status().leader() else {
+        return;
+    };
+    let progress = match log_progress(monitor, leader).await {
+        Ok(progress) => progress,
+        Err(error) if error.is_tls_failure() => LogProgress::Hidden,
+        Err(error) if error.is_unresponsive() || error.is_refused() => LogProgress::NotApplied,
+        Err(_) => LogProgress::Hidden,
+    };
+    monitor.state().read_limit.record_progress(progress);
 }
 
-/// Sets the limit if the rules allow that. Returns the flag that makes the agent load it.
-pub async fn set(monitor: &Monitor, facts: ReadLimitFacts) -> Option<OsString> {
-    match plan(facts) {
-        ReadLimitPlan::Set => {}
-        ReadLimitPlan::NotNeeded => return None,
-        ReadLimitPlan::NoLeader => {
-            info!(
-                reason = %Reason::ReadLimitNotSet,
-                "starting without the read limit of --refuse-reads-until-ready, because no other \
-                 server responded as the leader"
-            );
-            return None;
-        }
-        ReadLimitPlan::Skip(obstacle) => {
-            warn_skipped(obstacle);
-            return None;
-        }
+async fn log_progress(monitor: &Monitor, leader: SocketAddr) -> Result<LogProgress, Error> {
+    let agent_self = with_any_token(monitor, AgentClient::agent_self).await?;
+    let Some(first) = FsmSample::of(&agent_self) else {
+        return Ok(LogProgress::Hidden);
+    };
+    monitor.state().read_limit.record_sample(first);
+    let target = target_index(monitor, &agent_self, leader).await;
+    let Some(target) = target.filter(|target| first.index >= *target) else {
+        return Ok(LogProgress::NotApplied);
+    };
+    let interval = monitor.state().read_limit.sample_interval();
+    sleep(interval).await;
+    let later = FsmSample::of(&with_any_token(monitor, AgentClient::agent_self).await?);
+    if later.is_some_and(|later| first.has_applied(later, target)) {
+        return Ok(LogProgress::Applied);
     }
-    let flag = monitor.worker.run(async |context| write(context)).await?;
-    monitor.state().read_limit = ReadLimit::set();
-    info!(
-        read_limit = "set",
-        "refusing reads until this server is ready"
-    );
-    Some(flag)
+    Ok(LogProgress::NotApplied)
 }
 
-fn write(context: &Context) -> Option<OsString> {
-    if let Err(error) = context.data.write(READ_LIMIT, CONFIG) {
-        warn!(
-            reason = %Reason::ReadLimitSkipped,
-            "ignoring --refuse-reads-until-ready: {}", error_chain(&error)
-        );
-        // The write may have failed after it had created the file.
-        let _ = context.data.delete_file(READ_LIMIT);
-        return None;
+/// Returns the index that the server must apply. `None` if the leader does not respond.
+async fn target_index(monitor: &Monitor, own: &AgentSelf, leader: SocketAddr) -> Option<u64> {
+    if let Some(index) = monitor.state().read_limit.target_index(leader) {
+        return Some(index);
     }
-    let mut flag = OsString::from("-config-dir=");
-    flag.push(context.data.path.join(READ_LIMIT_DIR));
-    Some(flag)
+    let index = if own.is_leader() {
+        own.numeric_raft_stat("last_log_index")?
+    } else {
+        port::last_index(&monitor.context.consul, leader).await?
+    };
+    monitor.state().read_limit.record_target(leader, index);
+    Some(index)
+}
+
+/// Sends a request with the agent's recovery token. Falls back to convene's own token if there is
+/// none, or if a hook has replaced it.
+async fn with_any_token<T>(
+    monitor: &Monitor,
+    request: impl AsyncFn(&AgentClient) -> Result<T, Error>,
+) -> Result<T, Error> {
+    let consul = &monitor.context.consul;
+    if let Some(token) = &monitor.recovery_token {
+        let client = AgentClient {
+            token: Some(TokenSource::Inline(token.clone())),
+            ..consul.clone()
+        };
+        match request(&client).await {
+            Err(error) if error.is_denied() => {}
+            result => return result,
+        }
+    }
+    request(consul).await
 }
 
 /// Lifts the limit of a running server, or repeats the request.
 pub async fn lift(monitor: &Monitor) {
     let trigger = lift_trigger(&monitor.state());
     let agent = prepare_reload(monitor).await;
-    request_reload(monitor, agent, trigger);
+    request_reload(monitor, agent, trigger).await;
+    // Readiness waits for the result, so don't leave it to the next poll.
+    sleep(RELOAD_TIME).await;
+    query(monitor).await;
 }
 
 /// Lifts the limit at the start of a shutdown, which can take minutes and runs without the monitor.
@@ -85,11 +105,13 @@ pub async fn lift_for_shutdown(monitor: &Monitor) {
     if !monitor.state().read_limit.is_active() {
         return;
     }
-    if let Ok(agent) = timeout(DELETE_TIMEOUT, prepare_reload(monitor)).await
-        && must_reload_for_shutdown(&monitor.state())
-    {
-        request_reload(monitor, agent, Some(LiftTrigger::Shutdown));
-    }
+    let lift = async {
+        let agent = prepare_reload(monitor).await;
+        if must_reload_for_shutdown(&monitor.state()) {
+            request_reload(monitor, agent, Some(LiftTrigger::Shutdown)).await;
+        }
+    };
+    let _ = timeout(SHUTDOWN_TIMEOUT, lift).await;
 }
 
 /// Deletes the limit's file, and returns the agent's own process. That may not be convene's child,
@@ -105,10 +127,24 @@ async fn prepare_reload(monitor: &Monitor) -> Option<Pid> {
     job.await
 }
 
-fn request_reload(monitor: &Monitor, agent: Option<Pid>, trigger: Option<LiftTrigger>) {
-    let mut state = monitor.state();
+/// Prefers a signal, which needs neither a token nor a working API. It fails without `CAP_KILL` if
+/// the agent runs as another user.
+async fn request_reload(monitor: &Monitor, agent: Option<Pid>, trigger: Option<LiftTrigger>) {
+    record_request(monitor, trigger);
+    if agent.is_some_and(|pid| kill(pid, Signal::SIGHUP).is_ok()) {
+        return;
+    }
+    if let Err(error) = with_any_token(monitor, AgentClient::reload).await {
+        info!(%error, "could not request a config reload through the agent's API");
+        // The supervisor forwards the signal to its child, if that is still running.
+        let _ = raise(Signal::SIGHUP);
+    }
+}
+
+fn record_request(monitor: &Monitor, trigger: Option<LiftTrigger>) {
+    let limit = &mut monitor.state().read_limit;
     if let Some(trigger) = trigger
-        && !state.read_limit.is_lifting()
+        && !limit.is_lifting()
     {
         info!(
             read_limit = "lifting",
@@ -116,19 +152,12 @@ fn request_reload(monitor: &Monitor, agent: Option<Pid>, trigger: Option<LiftTri
             "reloading the agent's config to accept reads"
         );
     }
-    state.read_limit.record_reload_request();
-    if agent.is_none_or(|pid| kill(pid, Signal::SIGHUP).is_err()) {
-        // The supervisor forwards the signal to its child, if that is still running.
-        let _ = raise(Signal::SIGHUP);
-    }
+    limit.record_reload_request();
 }
 
 /// Sends a read to this server's own port, and records the response if there is one.
 pub async fn query(monitor: &Monitor) {
-    let local = monitor.observer.local_agent();
-    for address in local.addresses_by_priority() {
-        if let Some(response) = port::test_read(&local.agent, address).await {
-            return monitor.state().record_read(response);
-        }
+    if let Some(response) = monitor.observer.local_agent().test_read().await {
+        monitor.state().record_read(response);
     }
 }

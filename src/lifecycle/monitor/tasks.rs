@@ -44,6 +44,7 @@ impl Monitor {
                 }
                 self.state().record_token_check(problem);
             }
+            Task::QueryLogProgress => read_limit::query_progress(self).await,
             Task::QueryReadLimit => read_limit::query(self).await,
             Task::QueryPeerDisks => self.query_peer_disks().await,
             Task::ReadVolume => {

@@ -5,7 +5,9 @@ use super::port;
 use crate::settings::Config;
 use convene_consul::{AgentClient, Error, RaftServer};
 use convene_report::sort::sort_by_key;
+use convene_rules::monitor::state::ReadResponse;
 use convene_rules::view::{ClusterView, LeaderStatus, ServerAddrs, ServerStatus};
+use serde::de::IgnoredAny;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -64,6 +66,21 @@ impl LocalAgent {
             }
         }
         None
+    }
+
+    /// Sends a read to the local server port. If that does not respond, the HTTP API can still show
+    /// that reads are accepted, but its 429 has other causes too.
+    pub async fn test_read(&self) -> Option<ReadResponse> {
+        for address in self.addresses_by_priority() {
+            if let Some(response) = port::test_read(&self.agent, address).await {
+                return Some(response);
+            }
+        }
+        let response = self
+            .agent
+            .get::<IgnoredAny>("/v1/catalog/datacenters")
+            .await;
+        response.ok().map(|_| ReadResponse::Accepted)
     }
 
     /// Returns the Raft peers. If the server port fails too, returns the HTTP API's error.

@@ -54,6 +54,7 @@ async fn query_agent(context: &DisklessContext, address: SocketAddr) -> Result<P
     // local agent at all. In these cases, skip the comparison.
     let knows_datacenter =
         !config.has_unread_files() || config.agent().text("datacenter").is_some();
+    let mut refuses_reads = false;
     if knows_datacenter {
         match connection.datacenter().await {
             Ok(Some(peer_datacenter)) if peer_datacenter != consul.datacenter() => {
@@ -65,12 +66,17 @@ async fn query_agent(context: &DisklessContext, address: SocketAddr) -> Result<P
             Ok(_) => {}
             // A server that refuses a read also closes the connection. If it does not accept a new
             // one, the responses so far still show that it is in a cluster.
-            Err(_) => {
+            Err(error) => {
+                refuses_reads = error.is_over_request_limit();
                 connection = Connection::connect(consul, address)
                     .await
                     .unwrap_or(connection)
             }
         }
+    }
+    if refuses_reads && is_in_other_datacenter(&mut connection, &raft_peers).await {
+        let evidence = format!("is not in datacenter {}", consul.datacenter());
+        return Ok(PeerStatus::Foreign(evidence));
     }
     let stats = connection.stats().await.unwrap_or_default();
     let (mut servers, mut is_token_unknown) = (None, false);
@@ -83,26 +89,43 @@ async fn query_agent(context: &DisklessContext, address: SocketAddr) -> Result<P
     // A server without data relies on the peers' names only while there is no leader, so correct
     // the names only in that case.
     if let (None, Some(servers)) = (leader, &mut servers) {
-        correct_names_from_catalog(&mut connection, servers).await;
+        let result = correct_names_from_catalog(&mut connection, servers).await;
+        refuses_reads |= result.is_err_and(|error| error.is_over_request_limit());
     }
     Ok(PeerStatus::InCluster(PeerView {
         leader,
         raft_peers,
         servers,
         is_token_unknown,
+        refuses_reads,
         last_log: stats.last_log_position(),
     }))
 }
 
+/// Compares the datacenters without a read. `raft_peers` are those of the queried server.
+async fn is_in_other_datacenter(
+    connection: &mut Connection,
+    raft_peers: &BTreeSet<SocketAddr>,
+) -> bool {
+    match connection.raft_peers_of_local_datacenter().await {
+        Ok(peers) => !peers.iter().any(|peer| raft_peers.contains(peer)),
+        Err(error) => error.is_unknown_datacenter(),
+    }
+}
+
 /// Corrects the peers' names from the catalog, which is keyed by node ID. Consul looks a Raft
 /// peer's name up by its address, which may belong to another server by now.
-async fn correct_names_from_catalog(connection: &mut Connection, servers: &mut [RaftServer]) {
-    let mut names = connection.server_names().await.unwrap_or_default();
+async fn correct_names_from_catalog(
+    connection: &mut Connection,
+    servers: &mut [RaftServer],
+) -> Result<(), Error> {
+    let mut names = connection.server_names().await?;
     for server in servers {
         if let Some(name) = names.remove(&server.id) {
             server.node = name;
         }
     }
+    Ok(())
 }
 
 /// Determines the status of a server whose RPC failed.

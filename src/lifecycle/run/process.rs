@@ -44,7 +44,7 @@ pub const AGENT_ARGV0: &str = "convene-agent";
 /// The environment variable and value that keep the agent in its process group, so that
 /// [`Process::kill`] reaches it. The entrypoint of Consul's image runs under `dumb-init`, which
 /// would otherwise start a new session.
-const KEEP_PROCESS_GROUP: (&str, &str) = ("DUMB_INIT_SETSID", "0");
+pub(super) const KEEP_PROCESS_GROUP: (&str, &str) = ("DUMB_INIT_SETSID", "0");
 /// The environment variable in which systemd passes the socket for a `Type=notify` service.
 const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 /// The environment variables that point Consul's API client to files.

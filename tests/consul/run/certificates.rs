@@ -228,6 +228,10 @@ fn waits_with_version_1_report_the_tls_error() {
     server.in_namespace("demo").set("CONVENE_LEAVE", "never");
     start_with(server, &consul, &options, &[&flag]);
     server.until_logged("CertificateUnusable");
+    assert_eq!(
+        server.until_logged("ReadLimitSkipped")["obstacle"],
+        "Certificate"
+    );
     server.until_logged("Ready");
     server.signal(Signal::SIGTERM);
     let stop = server.until_logged("ShutdownDelayed").to_string();

@@ -20,12 +20,11 @@ const ENTRYPOINT: &str = "deploy/examples/entrypoint-dns.yaml";
 const INIT_CONTAINER: &str = "deploy/examples/init-container-selector.yaml";
 const OWN_STATEFUL_SET: &str = "benches/own-statefulset.yaml";
 
-const SETUPS: [BenchSetup; 13] = [
+const SETUPS: [BenchSetup; 12] = [
     BenchSetup::from_deploy_server("convene", &[]),
     BenchSetup::from_deploy_server("fast-failover", &["fast-failover"]),
     BenchSetup::from_deploy_server("init-container", &["init-container"]),
     BenchSetup::from_deploy_server("locks", &["locks"]),
-    BenchSetup::from_deploy_server("refuse-reads", &["refuse-reads"]),
     BenchSetup::from_manifest("entrypoint-dns", ENTRYPOINT),
     BenchSetup::from_manifest("init-container-selector", INIT_CONTAINER),
     BenchSetup::injected("entrypoint-injected", ENTRYPOINT, ""),

@@ -198,6 +198,18 @@ impl AgentCommand {
             .map_or(0, |last| last + 1)
     }
 
+    /// Returns the command that prints the version of the agent's binary.
+    pub fn version_command(&self) -> Vec<OsString> {
+        let programs = self.words.iter().take_while(|word| *word != "agent");
+        programs.cloned().chain(["version".into()]).collect()
+    }
+
+    /// Whether the command loads convene's read limit, which may have been lifted since.
+    pub fn loads_read_limit(&self) -> bool {
+        let mut paths = self.config_paths.iter();
+        paths.any(|path| path.ends_with(READ_LIMIT_DIR))
+    }
+
     /// Returns the full command line with `last` appended as its final argument.
     pub fn words_with_final_argument(&self, last: &OsStr) -> Vec<OsString> {
         [&self.words[..], &[last.to_owned()]].concat()

@@ -8,7 +8,9 @@ use super::AgentConfig;
 /// The deprecated names of the settings that convene uses, and their current names. Of two
 /// deprecated names for one setting, the first takes precedence.
 const RENAMED: &[(&str, &str)] = &[
+    ("acl.tokens.agent_master", "acl.tokens.agent_recovery"),
     ("acl.tokens.master", "acl.tokens.initial_management"),
+    ("acl_agent_master_token", "acl.tokens.agent_recovery"),
     ("acl_agent_token", "acl.tokens.agent"),
     ("acl_default_policy", "acl.default_policy"),
     ("acl_master_token", "acl.tokens.initial_management"),

@@ -37,6 +37,10 @@ pub fn merge_value(map: &mut Map<String, Value>, key: &str, value: Value) {
         return;
     }
     match (map.entry(key.to_lowercase()).or_insert(Value::Null), value) {
+        // Each `watches` block is a watch of its own.
+        (_, watch @ Value::Object(_)) if key.eq_ignore_ascii_case("watches") => {
+            merge_value(map, key, json!([watch]));
+        }
         (Value::Array(old), Value::Array(mut new)) => old.append(&mut new),
         // A block is a list of one object, to which an empty list adds nothing.
         (Value::Object(_), Value::Array(new)) if new.is_empty() => {}

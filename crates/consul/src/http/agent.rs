@@ -10,6 +10,8 @@ use std::time::Duration;
 
 /// The timeout for a join, which must exceed Serf's 10 s TCP timeout.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(12);
+/// The timeout for a config reload, which takes 8 s with 2,000 services.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// An index that Raft never reaches, so that a blocking query always waits.
 const UNREACHABLE_INDEX: u64 = 1 << 62;
 
@@ -124,6 +126,13 @@ impl AgentClient {
     pub async fn join(&self, address: &str) -> Result<(), Error> {
         let path = format!("/v1/agent/join/{address}");
         self.call(Method::PUT, &path, JOIN_TIMEOUT).await.map(drop)
+    }
+
+    /// Reloads the agent's config, and returns once that is complete. Requires `agent:write`.
+    pub async fn reload(&self) -> Result<(), Error> {
+        self.call(Method::PUT, "/v1/agent/reload", RELOAD_TIMEOUT)
+            .await
+            .map(drop)
     }
 
     /// Leaves the cluster, and returns once the leave is complete. Requires `agent:write`.

@@ -5,7 +5,7 @@ use convene_consul::config::{AgentConfig, DEFAULT_DATA_DIR, Format, SERVER_PORT,
 use convene_consul::credentials::Tls;
 use convene_consul::http::{HTTP_PORT, HTTPS_PORT};
 use convene_pod::Agent;
-use convene_pod::read_limit::{Obstacle, drops_tokens};
+use convene_pod::read_limit::Obstacle;
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
 use std::net::IpAddr;
@@ -44,10 +44,8 @@ pub struct Settings {
     pub bootstraps_alone: bool,
     /// Whether `acl.tokens.default` is set, which applies to requests without a token.
     pub has_default_token: bool,
-    /// A setting with which `convene run` ignores `--refuse-reads-until-ready`.
+    /// A setting that rules out the read limit. Whether a flag has set it is not known here.
     pub read_limit_obstacle: Option<Obstacle>,
-    /// Whether ACLs are on, and a config reload drops the tokens that were set through the API.
-    pub drops_tokens_on_reload: bool,
     /// The key in the `encrypt` setting.
     pub gossip_key: Option<KeyId>,
     /// Maps the default number of each overridden port to its configured number.
@@ -136,8 +134,7 @@ impl Settings {
             advertise_wan: (config.text("advertise_addr_wan")).and_then(|ip| ip.parse().ok()),
             bootstraps_alone: config.bootstraps_alone(),
             has_default_token: config.has_default_token(),
-            read_limit_obstacle: Obstacle::in_config(config),
-            drops_tokens_on_reload: drops_tokens(config),
+            read_limit_obstacle: Obstacle::in_config(config, &AgentConfig::default()),
             gossip_key: config.text("encrypt").map(KeyId::of),
             overridden_ports: DEFAULT_PORTS
                 .into_iter()

@@ -239,12 +239,12 @@ checks! {
         "During a rollout, Kubernetes can restart a server before the previous one is a voter \
          again.",
         resolved_by_inject = true;
-    WrongAnswers Warning NotUrgent [Services] wrong_answers::early_readiness,
+    ReadinessProbe Warning NotUrgent [Services] wrong_answers::early_readiness,
         "A restarted server keeps its vote, and passes its readiness probe before it has caught \
-         up. Its Services can then deny data that exists, for example with NXDOMAIN.";
+         up. Its Services then return errors, or deny data that exists.";
     WrongAnswers Warning NotUrgent [Services, Token, ContainerFiles] wrong_answers::no_read_limit,
-        "A restarted server keeps its vote, and answers client agents before it has caught up. \
-         They can then deny data that exists, for example with NXDOMAIN.";
+        "convene cannot make a restarted server refuse reads until it has caught up. Client agents \
+         can then deny data that exists, for example with NXDOMAIN.";
     MinReadySeconds Warning NotUrgent [] manifests::min_ready_seconds,
         "convene does not need `minReadySeconds`. It slows every rollout, and from Kubernetes 1.37 \
          lets a rollout replace all recently started servers at once.";

@@ -348,7 +348,7 @@ fn hashicorps_chart_with_convene_needs_its_probe_only_with_per_pod_services() {
     for server in &mut view.servers {
         server.service = Known::Is(Some(typed(service.clone())));
     }
-    assert_eq!(reported_checks(&view), ["WrongAnswers", "CpuLimit"]);
+    assert_eq!(reported_checks(&view), ["ReadinessProbe", "CpuLimit"]);
     assert!(advises(&view, "hashicorp-chart.md#move-from"));
 }
 

@@ -9,14 +9,13 @@ use super::setup::{env_from_variable_names, per_pod_service};
 use crate::cluster::{Server, View};
 use convene_pod::checks::may_be_convenes_readiness;
 use convene_pod::discovery::cluster_ips;
-use convene_pod::read_limit::{Obstacle, READ_LIMIT_VAR, keeps_vote};
+use convene_pod::read_limit::{Obstacle, READ_LIMIT_VAR, is_declined, keeps_vote};
 use convene_pod::{Form, Setting, probes};
 use convene_report::advice;
-use serde_json::json;
 
 /// The fix for HashiCorp's chart with the combined image.
 const MOVE_TO_POST_RENDERER: &str = "keep the per-Pod Services, because deleting them costs the \
-    quorum. Move to the post-renderer, which sets the probe and the read limit: \
+    quorum. Move to the post-renderer, which sets the probe: \
     docs/hashicorp-chart.md#move-from-per-pod-services-to-the-post-renderer";
 
 /// Finds a readiness probe that lets a Service route to a server that has not caught up.
@@ -42,41 +41,17 @@ pub fn early_readiness(view: &View) -> Option<Finding> {
     Some(Finding::for_stateful_set(view, "", fix))
 }
 
-/// Finds client agents whose servers have no working read limit. Clients ignore readiness.
+/// Finds client agents whose servers cannot have the read limit. Clients ignore readiness.
 pub fn no_read_limit(view: &View) -> Option<Finding> {
     let clients = client_count(view).filter(|count| *count > 0 && is_at_risk(view))?;
-    let is_on = read_limit_setting(view) == Setting::Is(true);
-    let obstacle = obstacle(view, is_on);
-    if is_on && obstacle.is_none() || read_limit_setting(view) == Setting::Unknown {
-        return None;
-    }
-    let mut details = format!("clients: {clients}");
-    if let Some(obstacle) = obstacle {
-        details += &format!(
-            "\n--refuse-reads-until-ready cannot prevent that, because {}",
-            obstacle.cause()
-        );
-    }
-    let is_combined_image = view.objects.agent().convene().path.is_none();
-    if view.objects.is_hashicorps_chart() && is_combined_image {
-        return Some(Finding::for_stateful_set(
-            view,
-            details,
-            MOVE_TO_POST_RENDERER,
-        ));
-    }
-    let variable = json!([{"name": READ_LIMIT_VAR, "value": "true"}]);
-    let turn_on = commands::patch_container(view, "env", &variable);
-    let fix = match obstacle {
-        None => advice![
-            "applications that connect directly need a Service of the ready servers",
-            turn_on
-        ],
-        Some(obstacle) if is_on => obstacle.way_out().into(),
-        Some(obstacle) => turn_on.only_if(format!("first {}", obstacle.way_out())),
-    };
+    let agent = view.objects.agent();
+    let mut settings = view.servers.iter().map(|it| &it.settings);
+    let obstacle = Obstacle::in_manifest(&agent, agent.form)
+        .or_else(|| settings.find_map(|it| it.read_limit_obstacle))
+        .filter(|_| !may_be_declined(view))?;
+    let details = format!("clients: {clients}\n{}", obstacle.cause());
     let fix = advice![
-        fix,
+        obstacle.way_out(),
         format!(
             "to accept the wrong answers instead, set {READ_LIMIT_VAR} to false: \
              docs/limits.md#wrong-answers-from-a-restarted-server"
@@ -92,7 +67,7 @@ fn is_at_risk(view: &View) -> bool {
     agent.form != Form::Plain
         && cluster_size(view) > 1
         && keeps_vote(&agent, view.objects.stateful_set(), advertise_services)
-        && read_limit_setting(view) != Setting::Is(false)
+        && !is_declined(&agent)
 }
 
 /// Whether a server has a per-Pod Service, unless its Raft peers show that it has another address.
@@ -107,66 +82,51 @@ fn advertises_service(view: &View, server: &Server) -> bool {
     })
 }
 
-/// Returns `--refuse-reads-until-ready`. A value from `envFrom` is unknown.
-fn read_limit_setting(view: &View) -> Setting<bool> {
-    let setting = view.objects.agent().convene().refuse_reads_until_ready;
-    let may_be_hidden = env_from_variable_names(view)
-        .is_none_or(|names| names.iter().any(|name| name == READ_LIMIT_VAR));
-    match setting {
-        Setting::Unset if may_be_hidden => Setting::Unknown,
-        _ => setting,
+/// Whether a value that the manifest does not show, as from `envFrom`, may turn the limit off.
+fn may_be_declined(view: &View) -> bool {
+    match view.objects.agent().convene().refuse_reads_until_ready {
+        Setting::Is(is_on) => !is_on,
+        Setting::Unknown => true,
+        Setting::Unset => env_from_variable_names(view)
+            .is_none_or(|names| names.iter().any(|name| name == READ_LIMIT_VAR)),
     }
-}
-
-/// Returns why the read limit has no effect, or should not be turned on yet.
-fn obstacle(view: &View, is_on: bool) -> Option<Obstacle> {
-    let agent = view.objects.agent();
-    let lacks_probe_port =
-        agent.convene().probe_port == Setting::Unset && !agent.has_hidden_variables();
-    // The config of a server that is not ready may include convene's own limit.
-    let settings = || (view.servers.iter().filter(|it| it.is_ready)).map(|it| &it.settings);
-    let drops_tokens = !is_on && settings().any(|it| it.drops_tokens_on_reload);
-    Obstacle::in_manifest(&agent, agent.form)
-        .or(lacks_probe_port.then_some(Obstacle::NoProbePort))
-        .or_else(|| settings().find_map(|it| it.read_limit_obstacle))
-        .or(drops_tokens.then_some(Obstacle::UnpersistedTokens))
 }
 
 #[cfg(test)]
 pub(super) mod tests {
-    use super::{Obstacle, READ_LIMIT_VAR};
+    use super::READ_LIMIT_VAR;
     use crate::agent::settings::Settings;
     use crate::checks::fixtures::*;
 
     pub const CASES: &[CheckCase] = &[
-        ("WrongAnswers", add_gossip_member, |view| {
-            add_client_and_limit(view, "true")
+        ("WrongAnswers", add_client_and_obstacle, |view| {
+            add_gossip_member(view);
+            configure(
+                view,
+                r#"enable_local_script_checks = true
+                watches = [{ type = "key" }]
+                acl { enabled = true }
+                limits { request_limits { mode = "enforcing" } }"#,
+            );
         }),
         (
-            "WrongAnswers",
-            |view| {
-                add_client_and_limit(view, "true");
-                configure(view, "enable_local_script_checks = true");
-            },
-            |view| {
-                add_client_and_limit(view, "true");
-                configure(view, r#"limits { request_limits { mode = "disabled" } }"#);
-            },
-        ),
-        (
-            "WrongAnswers",
+            "ReadinessProbe",
             |view| set_readiness(view, "consul operator raft list-peers"),
             |view| set_readiness(view, "/convene/convene check ready"),
         ),
     ];
 
-    fn add_client_and_limit(view: &mut View, value: &str) {
+    fn add_client_and_obstacle(view: &mut View) {
         add_gossip_member(view);
-        add_env_var(view, READ_LIMIT_VAR, value);
+        add_obstacle(view);
+    }
+
+    fn add_obstacle(view: &mut View) {
+        configure(view, r#"watches = [{ type = "event" }]"#);
     }
 
     fn configure(view: &mut View, config: &str) {
-        view.servers[1].settings = Settings::read(["agent"], [config]);
+        view.servers[0].settings = Settings::read(["agent"], [config]);
     }
 
     fn set_readiness(view: &mut View, command: &str) {
@@ -203,7 +163,7 @@ pub(super) mod tests {
         ];
         for (case, replicas, change, is_reported) in cases {
             let mut view = changed(example_cluster(replicas), change);
-            add_gossip_member(&mut view);
+            add_client_and_obstacle(&mut view);
             set_readiness(&mut view, "true");
             assert_eq!(
                 super::early_readiness(&view).is_some(),
@@ -223,7 +183,7 @@ pub(super) mod tests {
     #[test]
     fn former_server_is_not_a_client() {
         for status in [1, 2] {
-            let mut view = example_cluster(3);
+            let mut view = changed(example_cluster(3), add_obstacle);
             add_former_server(&mut view, status);
             assert!(super::no_read_limit(&view).is_none());
             add_gossip_member(&mut view);
@@ -232,22 +192,8 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn limit_is_not_turned_on_by_a_paste_if_it_would_drop_tokens() {
-        for (persists, obstacle) in [(false, Some(Obstacle::UnpersistedTokens)), (true, None)] {
-            let mut view = changed(example_cluster(3), add_gossip_member);
-            let config = format!("acl {{ enabled = true enable_token_persistence = {persists} }}");
-            configure(&mut view, &config);
-            assert_eq!(super::obstacle(&view, false), obstacle);
-            let fix = super::no_read_limit(&view).unwrap().fix.to_string();
-            assert_eq!(fix.lines().any(|it| it.starts_with("kubectl")), persists);
-            add_env_var(&mut view, READ_LIMIT_VAR, "true");
-            assert!(super::no_read_limit(&view).is_none());
-        }
-    }
-
-    #[test]
     fn variable_from_env_from_is_unknown() {
-        let mut view = changed(example_cluster(3), add_gossip_member);
+        let mut view = changed(example_cluster(3), add_client_and_obstacle);
         view.edit_container(|it| it.env_from = typed(json!([{"secretRef": {"name": "settings"}}])));
         assert!(super::no_read_limit(&view).is_some());
         disk(&mut view, 0).container_env_names = vec![READ_LIMIT_VAR.to_owned()];

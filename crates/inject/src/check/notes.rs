@@ -6,8 +6,9 @@ use crate::read::address::fixed_address;
 use crate::read::rbac::{covered_replicas, generated_namesake, grants_pod_list};
 use crate::values::name;
 use crate::version::is_docker_official_image;
+use convene_pod::Form;
 use convene_pod::discovery::{pod_labels, publishes_not_ready, service_selects};
-use convene_pod::{Form, Setting};
+use convene_pod::read_limit::is_declined;
 
 pub(super) fn notes(servers: &Servers) -> Vec<String> {
     [
@@ -71,7 +72,8 @@ fn post_start_note(servers: &Servers) -> Option<String> {
         "convene starts the agent some seconds after its container, so a postStart hook that uses \
          Consul must wait for its API. It must wait in the background, because Kubernetes cannot \
          delete a Pod or show its log until the hook has exited. The Pod can then be Ready before \
-         your command has run: `(until consul members; do sleep 1; done; COMMAND) >/dev/null 2>&1 &`"
+         your command has run: `(until consul catalog datacenters; do sleep 1; done; COMMAND) \
+         >/dev/null 2>&1 &`"
             .to_owned()
     })
 }
@@ -89,8 +91,7 @@ fn fixed_address_note(servers: &Servers) -> Option<String> {
 
 /// Names a Service that sends applications to a server while that refuses reads.
 fn refused_reads_note(servers: &Servers) -> Option<String> {
-    let convene = servers.agent.convene();
-    if convene.refuse_reads_until_ready != Setting::Is(true) || servers.agent.form != Form::Run {
+    if is_declined(&servers.agent) || servers.agent.form != Form::Run {
         return None;
     }
     let labels = pod_labels(&servers.objects.spec);

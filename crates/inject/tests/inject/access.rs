@@ -143,7 +143,6 @@ fn summary_has_one_line_for_each_change_that_needs_a_review() {
         "convene run",
         "init container",
         "readiness",
-        "refuse reads",
         "startup",
         "preStop",
         "120 s",

@@ -36,16 +36,11 @@ fn objects_that_the_servers_need_outlive_a_revert() {
 }
 
 #[test]
-fn injecting_an_earlier_output_only_adds_the_read_limit() {
+fn injecting_an_earlier_output_changes_nothing() {
     let mut stored = find(&parse(EARLIER_OUTPUT), "StatefulSet", "consul").clone();
     // The API server has already filled in this alias.
     let pod = &mut stored["spec"]["template"]["spec"];
     pod["serviceAccount"] = pod["serviceAccountName"].clone();
-    let limit = json!({"name": "CONVENE_REFUSE_READS_UNTIL_READY", "value": "true"});
-    pod["containers"][0]["env"]
-        .as_array_mut()
-        .unwrap()
-        .push(limit);
     assert_eq!(
         *find(&objects(EARLIER_OUTPUT), "StatefulSet", "consul"),
         stored

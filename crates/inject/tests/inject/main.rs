@@ -855,12 +855,6 @@ fn unmodified_documents_are_preserved_byte_for_byte() {
     let server = files
         .map(|file| std::fs::read_to_string(format!("{directory}{file}.yaml")).unwrap())
         .join("---\n");
-    let grace_period = "- {name: CONVENE_GRACE_PERIOD";
-    let limit = "- {name: CONVENE_REFUSE_READS_UNTIL_READY, value: \"true\"}";
-    let server = server.replace(
-        grace_period,
-        &format!("{limit}\n            {grace_period}"),
-    );
     let output = inject_with(&server, "convene").unwrap();
     assert_eq!(output.manifest, server, "{:?}", output.report);
 }

@@ -241,14 +241,8 @@ fn services_can_be_declined_only_before_they_exist() {
     assert_eq!(warnings(&declined), [""; 0]);
     let (without, with) = (objects(&declined), objects(&manifest));
     assert!(without.iter().all(|object| object["kind"] != "Service"));
-    // Only servers that keep their votes need the read limit.
-    let mut spec = find(&with, "StatefulSet", "consul")["spec"].clone();
-    let env = spec["template"]["spec"]["containers"][0]["env"].as_array_mut();
-    assert_eq!(
-        env.unwrap().pop().unwrap()["name"],
-        "CONVENE_REFUSE_READS_UNTIL_READY"
-    );
-    assert_eq!(find(&without, "StatefulSet", "consul")["spec"], spec);
+    let spec = |objects| &find(objects, "StatefulSet", "consul")["spec"];
+    assert_eq!(spec(&without), spec(&with));
 
     let accepted = output(&declined, &pod_services(true)).unwrap();
     let accepted_objects = objects(&accepted);

@@ -1,26 +1,25 @@
-//! Tests when `inject` turns on `--refuse-reads-until-ready`.
+//! Tests when `inject` warns that the servers cannot have the read limit.
 
 use super::*;
 
 const VARIABLE: &str = "CONVENE_REFUSE_READS_UNTIL_READY";
 const ACLS: &str = "-hcl=acl { enabled = true }";
-const PERSISTENCE: &str = "-hcl=acl { enable_token_persistence = true }";
+const EVENT_WATCH: &str = r#"-hcl=watches = [{ type = "event" args = ["true"] }]"#;
 
-/// Returns the variable's value in the output, and whether the report warns of wrong answers.
-/// Asserts that a second run has the same outcome.
+/// Returns whether the report warns of wrong answers. Asserts that a second run has the same
+/// outcome, and that `inject` does not add the variable.
 #[track_caller]
-fn outcome(manifest: &str, options: &Options) -> (Value, bool) {
+fn warns(manifest: &str, options: &Options) -> bool {
     let first = try_inject(manifest, IMAGE, options).unwrap();
     let second = inject(&first.manifest);
     assert_eq!(second.manifest, first.manifest);
+    assert_eq!(
+        first.manifest.contains(VARIABLE),
+        manifest.contains(VARIABLE)
+    );
     let warns = |output: &Injected| output.report.concat().contains("WrongAnswers");
     assert_eq!(warns(&second), warns(&first), "{manifest}");
-    let objects = without_lists(parse(&first.manifest));
-    let set = objects.iter().find(|it| it["kind"] == "StatefulSet");
-    let env = &set.unwrap()["spec"]["template"]["spec"]["containers"][0]["env"];
-    let mut variables = env.as_array().unwrap().iter();
-    let variable = variables.find(|it| it["name"] == VARIABLE);
-    (json!(variable.map(|it| &it["value"])), warns(&first))
+    warns(&first)
 }
 
 fn with_flags(flags: &[&str]) -> Value {
@@ -39,137 +38,77 @@ fn with_variable(name: &str, value: &str) -> Value {
     stateful_set(&json!({"args": ["agent", "-server"], "env": [{"name": name, "value": value}]}))
 }
 
-fn with_request_limits(limits: Value) -> Value {
-    let config = json!({"limits": {"request_limits": limits}});
-    with_variable("CONSUL_LOCAL_CONFIG", &config.to_string())
-}
-
-fn with_token() -> Options {
-    Options {
-        token_secret: "convene-token".parse().ok(),
-        ..Options::default()
-    }
-}
-
 #[test]
-fn limit_is_set_for_servers_that_keep_their_votes() {
-    let unseen = with_config_map(plain(), "settings", "/consul/config");
-    let own_address = stateful_set(&json!({
-        "args": ["agent", "-server", "-advertise=10.96.0.7"],
-        "env": [{"name": "CONVENE_LEAVE", "value": "never"}],
-    }));
+fn ordinary_setups_get_no_warning() {
+    let limits = json!({"limits": {"request_limits": {"mode": "enforcing", "read_rate": 100}}});
     for set in [
         plain(),
-        unseen,
-        own_address,
+        with_config_map(plain(), "settings", "/consul/config"),
         with_command("consul agent -server"),
         with_command("docker-entrypoint.sh consul agent -server"),
         with_command("tini -- /convene/convene run -- consul agent -server"),
         with_script("A=1 exec docker-entrypoint.sh consul agent -server"),
-        with_request_limits(json!({"mode": "disabled", "read_rate": -1})),
-        with_request_limits(json!({"read_rate": 100})),
-        with_flags(&[ACLS, PERSISTENCE]),
+        with_variable("CONSUL_LOCAL_CONFIG", &limits.to_string()),
+        with_flags(&[ACLS]),
+        with_flags(&["-enable-local-script-checks"]),
+        with_flags(&[r#"-hcl=watches = [{ type = "nodes" args = ["true"] }]"#]),
+        with_flags(&["-hcl=disable_remote_exec = false"]),
+        with_flags(&["-http-port=-1", "-https-port=8501"]),
     ] {
-        let actual = outcome(&set.to_string(), &Options::default());
-        assert_eq!(actual, (json!("true"), false), "{set}");
+        assert!(!warns(&set.to_string(), &Options::default()), "{set}");
     }
-    let set = with_flags(&[ACLS, PERSISTENCE]).to_string();
-    assert_eq!(outcome(&set, &with_token()), (json!("true"), false));
 }
 
 #[test]
-fn limit_is_not_needed_for_one_server_or_for_servers_that_leave() {
-    let mut single = with_flags(&[ACLS]);
+fn obstacle_gets_a_warning() {
+    for set in [
+        with_command("su-exec consul consul agent -server"),
+        with_command("/scripts/consul.sh agent -server"),
+        with_command("/convene/convene run --exec -- consul agent -server"),
+        with_script("exec dumb-init consul agent -server"),
+        with_flags(&[EVENT_WATCH, r#"-hcl=watches = [{ type = "nodes" }]"#]),
+        with_flags(&[r#"-hcl=limits { request_limits { mode = "disabled" } }"#]),
+    ] {
+        assert!(warns(&set.to_string(), &Options::default()), "{set}");
+    }
+    let as_init_container = Options {
+        init_container: true,
+        ..Options::default()
+    };
+    assert!(warns(&plain().to_string(), &as_init_container));
+}
+
+#[test]
+fn obstacle_gets_no_warning_for_one_server_servers_that_leave_or_an_opt_out() {
+    let mut single = plain();
     single["spec"]["replicas"] = json!(1);
     let mut annotated = plain();
     annotated["spec"]["template"]["metadata"]["annotations"] =
         json!({"convene.dev/leave": "always"});
-    for set in [
+    for mut set in [
         single,
         annotated,
         with_variable("CONVENE_LEAVE", "always"),
         with_flags(&["-advertise=10.96.0.7"]),
         with_flags(&["-retry-join-wan=other"]),
         with_pod_spec(plain(), json!({"hostNetwork": true})),
+        with_variable(VARIABLE, "false"),
     ] {
-        let actual = outcome(&set.to_string(), &Options::default());
-        assert_eq!(actual, (Value::Null, false), "{set}");
+        let arguments = &mut set["spec"]["template"]["spec"]["containers"][0]["args"];
+        arguments.as_array_mut().unwrap().push(EVENT_WATCH.into());
+        assert!(!warns(&set.to_string(), &Options::default()), "{set}");
     }
     let options = Options {
         pod_services: Some(false),
         ..Options::default()
     };
-    let actual = outcome(&with_flags(&[ACLS]).to_string(), &options);
-    assert_eq!(actual, (Value::Null, false));
+    assert!(!warns(&with_flags(&[EVENT_WATCH]).to_string(), &options));
 }
 
 #[test]
-fn obstacle_gets_a_warning_instead_of_the_limit() {
-    let hook = json!({"exec": {"command": ["sh", "-c", "consul acl set-agent-token agent $T"]}});
-    let sets_token = json!({"args": ["agent", "-server"], "lifecycle": {"postStart": hook}});
-    for set in [
-        with_command("su-exec consul consul agent -server"),
-        with_command("/scripts/consul.sh agent -server"),
-        with_command("/convene/convene run --exec -- consul agent -server"),
-        with_script("exec dumb-init consul agent -server"),
-        with_flags(&["-enable-local-script-checks"]),
-        with_flags(&[r#"-hcl=watches = [{ type = "nodes" args = ["true"] }]"#]),
-        with_flags(&["-hcl=disable_remote_exec = false"]),
-        with_flags(&[r#"-hcl=limits { request_limits { mode = "disabled" } }"#]),
-        with_request_limits(json!({"mode": "permissive"})),
-        with_request_limits(json!({"mode": "enforcing"})),
-        with_flags(&[ACLS]),
-        with_script(
-            "echo 'acl { enabled = true }' >/tmp/a.hcl; consul agent -server -config-dir=/tmp",
-        ),
-        with_variable("CONSUL_HTTP_TOKEN_FILE", "/token"),
-        stateful_set(&sets_token),
-    ] {
-        let actual = outcome(&set.to_string(), &Options::default());
-        assert_eq!(actual, (Value::Null, true), "{set}");
-    }
-    let as_init_container = Options {
-        init_container: true,
-        ..Options::default()
-    };
-    for options in [as_init_container, with_token()] {
-        let actual = outcome(&plain().to_string(), &options);
-        assert_eq!(actual, (Value::Null, true), "{options:?}");
-    }
-}
-
-#[test]
-fn users_choice_stays() {
-    let default = Options::default();
-    for value in ["true", "false"] {
-        let set = with_variable(VARIABLE, value).to_string();
-        assert_eq!(outcome(&set, &default), (json!(value), false));
-        assert_eq!(outcome(&set, &with_token()), (json!(value), false));
-    }
-    let flag = "/convene/convene run --refuse-reads-until-ready -- consul agent -server";
-    let actual = outcome(&with_command(flag).to_string(), &default);
-    assert_eq!(actual, (Value::Null, false));
-    let from_map =
-        json!({"args": ["agent", "-server"], "envFrom": [{"configMapRef": {"name": "env"}}]});
-    let map =
-        json!({"kind": "ConfigMap", "metadata": {"name": "env"}, "data": {VARIABLE: "false"}});
-    let manifest = format!("{map}\n---\n{}", stateful_set(&from_map));
-    assert_eq!(outcome(&manifest, &default), (Value::Null, false));
-}
-
-#[test]
-fn acls_that_are_added_later_get_a_warning_unless_tokens_persist() {
-    for (flags, count) in [(&[ACLS][..], 1), (&[ACLS, PERSISTENCE], 0)] {
-        let mut set = with_flags(flags);
-        set["spec"]["template"]["spec"]["containers"][0]["env"] =
-            json!([{"name": VARIABLE, "value": "true"}]);
-        assert_eq!(warnings(&set.to_string()).len(), count, "{flags:?}");
-    }
-}
-
-#[test]
-fn service_of_unready_servers_is_named_only_with_the_limit() {
+fn service_of_unready_servers_is_named_unless_the_limit_is_off() {
     for (value, publishes, is_named) in [
+        ("", true, true),
         ("true", true, true),
         ("true", false, false),
         ("false", true, false),

@@ -73,6 +73,8 @@ fn server_observations(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
     } else {
         (!cluster.lagging_voters().is_empty()).then_some(STEADY_POLL_INTERVAL)
     };
+    let awaits_log =
+        state.read_limit.is_active() && !state.read_limit.is_lifting() && state.agent.has_leader();
     let has_failover = state.failover.is_enabled();
     let pods_interval = if has_failover {
         KUBERNETES_POLL_INTERVAL
@@ -93,6 +95,10 @@ fn server_observations(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
                 .is_readiness_recorded()
                 .then_some(TOKEN_POLL_INTERVAL),
         ),
+        (
+            Task::QueryLogProgress,
+            awaits_log.then_some(URGENT_POLL_INTERVAL),
+        ),
         (Task::QueryReadLimit, read_limit_interval(state)),
         (Task::ReadService, Some(KUBERNETES_POLL_INTERVAL)),
         (
@@ -107,13 +113,14 @@ fn server_observations(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
     ]
 }
 
-/// Consul logs each refusal, so reads are frequent only while something waits for their result.
+/// Consul logs each refusal, so reads are sent only while something waits for their result. Before
+/// the lift, that is the agent's first response, in case its HTTP API is unreachable.
 fn read_limit_interval(state: &MonitorState) -> Option<Duration> {
     let limit = &state.read_limit;
-    let expects_reload = limit.is_lifting() && limit.refusing_after_reload_for() < RELOAD_INTERVAL;
-    if !limit.is_active() {
-        None
-    } else if expects_reload || state.is_leader() {
+    if !limit.is_lifting() {
+        return (limit.is_active() && limit.responded_at().is_none()).then_some(FAST_POLL_INTERVAL);
+    }
+    if limit.refusing_after_reload_for() < RELOAD_INTERVAL || state.is_leader() {
         Some(URGENT_POLL_INTERVAL)
     } else {
         Some(FAST_POLL_INTERVAL)
@@ -143,7 +150,7 @@ pub fn query_interval(state: &MonitorState, query: Query) -> Option<Duration> {
         Leader if !has_leader || state.failover.pod_to_mark().is_some() => {
             Some(URGENT_POLL_INTERVAL)
         }
-        // A server that wins an election must stop refusing reads immediately.
+        // The index that lifts the limit depends on the leader.
         Leader if state.read_limit.is_active() => Some(URGENT_POLL_INTERVAL),
         Leader => Some(FAST_POLL_INTERVAL),
         Members if !has_leader && agent.leader_status() != LeaderStatus::RateLimited => None,

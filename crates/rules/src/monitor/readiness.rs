@@ -26,6 +26,11 @@ impl FsmSample {
         })
     }
 
+    /// Whether several batches are queued, as while the agent replays a long log.
+    pub fn has_backlog(self) -> bool {
+        self.pending > 1
+    }
+
     /// Whether the FSM has applied the entry at `target_index`, given a `later` second sample.
     ///
     /// A batch is dequeued before it is applied, so a single sample with an empty queue proves

@@ -29,6 +29,8 @@ pub enum Task {
     QueryCatalog,
     /// Check whether Consul accepts convene's ACL token. The query goes to the leader.
     QueryToken,
+    /// Check whether a server with the read limit has applied its log.
+    QueryLogProgress,
     /// Check whether this server refuses reads.
     QueryReadLimit,
     /// Fetch `/disk` from the other servers.

@@ -16,8 +16,8 @@ mod voter;
 pub use agent::AgentHealth;
 pub use api_access::{ApiAccess, ApiResponse, unauthorized_failure};
 pub use disk::{DiskHealth, DiskSpace, FAST_DISK_MAX_WAIT};
-pub use probes::log_stalled_failure;
-pub use read_limit::{ReadLimit, ReadResponse};
+pub use probes::{log_stalled_failure, reads_refused_failure};
+pub use read_limit::{LogProgress, ReadLimit, ReadResponse};
 pub use replication::{Replication, UNREADY_AFTER, stall_fails_readiness};
 pub use restart::{AdvertisedAddress, RestartGate};
 pub use voter::VoterHealth;
@@ -111,6 +111,11 @@ impl MonitorState {
     pub fn record_voter_check(&mut self, result: Result<String, VoterCheckError>) {
         self.voter.record_check(self.now, result);
         self.update_serving();
+    }
+
+    /// Records that the agent is about to start with the read limit.
+    pub fn record_read_limit(&mut self) {
+        self.read_limit = ReadLimit::set(self.now);
     }
 
     /// Records how this server responded to a read, while it may have the read limit.

@@ -1,117 +1,70 @@
-//! Decides whether a server starts with the *read limit*: a rate limit of zero reads, which
-//! `--refuse-reads-until-ready` sets until the server has caught up.
+//! Decides how a server starts with the *read limit*: a rate limit of zero reads, which lasts until
+//! the server has applied its log.
 //!
-//! A restarted server answers stale reads from an old or empty state, and client agents ignore its
+//! A starting server answers reads from an old or empty state, and client agents ignore its
 //! readiness. They do retry a read on another server if the limit refuses it. The
-//! [monitor](crate::monitor::state::ReadLimit) lifts the limit with a config reload.
+//! [monitor](crate::monitor::read_limit) lifts the limit with a config reload.
+//!
+//! `convene run` sets the limit for every server, except:
+//!
+//! - if it [forms a new cluster](may_have_log_to_apply) or applies `peers.json`, because it then
+//!   has no log to apply;
+//! - if the setup has an [obstacle](convene_pod::read_limit::Obstacle);
+//! - if the limit's file cannot be written, or the user has turned the limit off.
 
-/// The facts that determine whether a server can start with the read limit.
-#[derive(Debug, Clone, Copy)]
-pub struct ReadLimitFacts {
-    pub is_client: bool,
-    /// Whether another server reports itself as the leader.
-    pub has_other_leader: bool,
-    pub has_probe_port: bool,
-    /// Whether the command starts Consul through a program other than its image's entrypoint.
-    pub has_wrapper: bool,
-    pub runs_other_programs: bool,
-    pub is_config_complete: bool,
-    /// Whether the user's request limits are in effect, or are in a flag, which no file overrides.
-    pub has_request_limits: bool,
+use super::{Rule, StartFacts, StartPlan};
+use crate::discovery::PeerView;
+use convene_report::{Failure, Reason};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// How long a server waits for the others to elect a leader. With Consul's default timing, that
+/// takes 5 to 15 s.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Whether the agent may find a log to apply, because it does not form a new cluster. A join target
+/// that only Consul can resolve may lead to an existing one.
+pub fn may_have_log_to_apply(start: StartPlan, has_unresolved_joins: bool) -> bool {
+    start.rule != Rule::Bootstrap || start.bootstrap_expect.is_none() || has_unresolved_joins
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ReadLimitPlan {
-    Set,
-    /// A client serves no reads from a state of its own.
-    NotNeeded,
-    /// This server may be elected, and no other server is known to have better answers.
-    NoLeader,
-    Skip(Obstacle),
-}
-
-/// A part of the user's setup that rules the read limit out.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Obstacle {
-    #[error("with --exec, convene does not keep running to lift the limit")]
-    Exec,
-    #[error("without --probe-port, the server could be Ready while it still refuses reads")]
-    NoProbePort,
-    #[error("a wrapper starts Consul, and may not pass on the limit or survive its reload")]
-    Wrapper,
-    #[error("convene cannot read all of the agent's config")]
-    UnreadConfig,
-    #[error(
-        "the agent runs watches, script checks or `consul exec`, which the limit would fail and \
-         the reload would restart"
-    )]
-    OtherPrograms,
-    #[error("the agent's config turns on limits.request_limits, or sets it with -hcl")]
-    RequestLimits,
-}
-
-pub fn plan(facts: ReadLimitFacts) -> ReadLimitPlan {
-    if facts.is_client {
-        return ReadLimitPlan::NotNeeded;
+/// Holds a server with data back while the others can elect a leader without it.
+///
+/// A crashed leader has the newest log, so it often wins the next election. With the limit, it then
+/// fails all reads in the cluster but stale ones, until it has replayed its log.
+///
+/// The server must not wait:
+///
+/// - if another server leads, or a peer reports another leader;
+/// - unless a majority of the voters responds without it, at the addresses that Raft lists. A peer
+///   whose agent has not started does not count, because it may be waiting too;
+/// - with `peers.json`, or for longer than `ELECTION_TIMEOUT`.
+pub fn election_blocker(facts: &StartFacts<'_>, start: StartPlan) -> Option<Failure> {
+    if start.rule != Rule::Data || facts.volume.has_peers_json || facts.waited >= ELECTION_TIMEOUT {
+        return None;
     }
-    let obstacles = [
-        (Obstacle::NoProbePort, !facts.has_probe_port),
-        (Obstacle::Wrapper, facts.has_wrapper),
-        (Obstacle::UnreadConfig, !facts.is_config_complete),
-        (Obstacle::OtherPrograms, facts.runs_other_programs),
-        (Obstacle::RequestLimits, facts.has_request_limits),
-    ];
-    match obstacles.into_iter().find(|(_, applies)| *applies) {
-        Some((obstacle, _)) => ReadLimitPlan::Skip(obstacle),
-        None if facts.has_other_leader => ReadLimitPlan::Set,
-        None => ReadLimitPlan::NoLeader,
+    let discovery = &facts.discovery;
+    let views = || discovery.peers_with_cluster().map(|(_, view)| view);
+    let previous_ip = facts.state().and_then(|state| state.advertise);
+    let is_this_server = |it: SocketAddr| facts.is_own_address(&it) || Some(it.ip()) == previous_ip;
+    if discovery.leader().is_some() || !views().filter_map(|it| it.leader).all(is_this_server) {
+        return None;
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::ReadLimitPlan::{NoLeader, NotNeeded, Set, Skip};
-    use super::*;
-
-    type Change = fn(&mut ReadLimitFacts);
-
-    #[test]
-    fn limit_is_set_only_if_it_helps_and_can_be_lifted() {
-        let cases: [(Change, ReadLimitPlan); 9] = [
-            (|_| {}, Set),
-            (|it| it.is_client = true, NotNeeded),
-            (
-                |it| (it.is_client, it.has_probe_port) = (true, false),
-                NotNeeded,
-            ),
-            (|it| it.has_other_leader = false, NoLeader),
-            (|it| it.has_probe_port = false, Skip(Obstacle::NoProbePort)),
-            (|it| it.has_wrapper = true, Skip(Obstacle::Wrapper)),
-            (
-                |it| it.is_config_complete = false,
-                Skip(Obstacle::UnreadConfig),
-            ),
-            (
-                |it| it.runs_other_programs = true,
-                Skip(Obstacle::OtherPrograms),
-            ),
-            (
-                |it| it.has_request_limits = true,
-                Skip(Obstacle::RequestLimits),
-            ),
-        ];
-        for (change, expected) in cases {
-            let mut facts = ReadLimitFacts {
-                is_client: false,
-                has_other_leader: true,
-                has_probe_port: true,
-                has_wrapper: false,
-                runs_other_programs: false,
-                is_config_complete: true,
-                has_request_limits: false,
-            };
-            change(&mut facts);
-            assert_eq!(plan(facts), expected, "{facts:?}");
-        }
-    }
+    let can_elect = |view: &PeerView| {
+        let running_voters: Vec<&PeerView> = view
+            .possible_voters()
+            .into_iter()
+            .filter(|voter| !is_this_server(*voter))
+            .filter_map(|voter| discovery.views_at(&voter).next())
+            .collect();
+        view.are_enough_to_elect(&running_voters)
+    };
+    views().any(can_elect).then(|| {
+        let message = format!(
+            "waiting up to {} s for the other servers to elect a leader, because this server \
+             would refuse reads as their leader until it has applied its log",
+            ELECTION_TIMEOUT.as_secs()
+        );
+        Failure::new(Reason::ElectionPending, message)
+    })
 }

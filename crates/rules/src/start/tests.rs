@@ -4,6 +4,7 @@ mod commit;
 mod lost_node_id;
 mod missing_log;
 mod promotion;
+mod read_limit;
 mod state_file;
 mod without_marker;
 
@@ -67,6 +68,7 @@ fn in_cluster(number: u8, leader: Option<u8>, listed: &[u8]) -> Peer {
             ),
             raft_peers,
             is_token_unknown: false,
+            refuses_reads: false,
             last_log: Some((1, 9)),
         }),
     )

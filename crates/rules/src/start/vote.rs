@@ -10,7 +10,13 @@ use std::net::SocketAddr;
 
 /// Starts as a voter if that is safe, and otherwise waits for a leader.
 pub(super) fn vote(facts: &StartFacts<'_>) -> Decision {
+    let mut views = facts.discovery.peers_with_cluster();
+    let limited_peer = views.find(|(_, view)| view.refuses_reads);
     let safety_check = match &facts.marker {
+        _ if let Some((peer, _)) = limited_peer => Err(format!(
+            "{} still refuses the reads that identify its voters",
+            peer.name
+        )),
         MarkerStatus::Present(marker) => check_by_marker(facts, marker),
         MarkerStatus::Unused => check_by_responses(facts),
         MarkerStatus::Unreadable(_) => Err("the cluster marker cannot be read".to_owned()),

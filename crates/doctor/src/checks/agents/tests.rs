@@ -131,7 +131,6 @@ pub const CASES: &[CheckCase] = &[
         "LocksWithClients",
         |view| {
             runtime_config(view, 0).suspicion_mult = Some(30);
-            add_env_var(view, "CONVENE_REFUSE_READS_UNTIL_READY", "true");
             add_gossip_member(view);
         },
         |view| runtime_config(view, 0).suspicion_mult = Some(30),

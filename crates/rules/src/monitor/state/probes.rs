@@ -30,8 +30,7 @@ impl MonitorState {
     pub fn ready(&self) -> Result<String, Failure> {
         let summary = self.ready_apart_from_read_limit()?;
         if self.read_limit.is_active() {
-            let message = "this server refuses reads until Consul has reloaded its config";
-            return Err(Failure::new(Reason::ReadsRefused, message));
+            return Err(reads_refused_failure());
         }
         Ok(summary)
     }
@@ -104,6 +103,12 @@ impl MonitorState {
             _ => Err(self.last_query_error()),
         }
     }
+}
+
+/// The readiness failure of a server that still has the read limit.
+pub fn reads_refused_failure() -> Failure {
+    let message = "this server refuses reads until it has applied its log and reloaded its config";
+    Failure::new(Reason::ReadsRefused, message)
 }
 
 /// The readiness failure for a stalled Raft log, with the disk's error if there is one.

@@ -3,7 +3,7 @@
 use super::*;
 use crate::monitor::auto_repair::AutoRepair;
 use crate::monitor::failover::tests::failover_with_pods;
-use crate::monitor::state::{ReadLimit, ReadResponse};
+use crate::monitor::state::ReadResponse;
 
 type StateSetup = fn(&mut MonitorState);
 
@@ -53,7 +53,8 @@ const SCENARIOS: [(Repair, Timeline, StateSetup); 8] = [
 
 fn refuse_reads_as_leader(state: &mut MonitorState) {
     if !state.read_limit.is_active() {
-        state.read_limit = ReadLimit::set();
+        state.record_read_limit();
+        state.read_limit.record_reload_request();
     }
     state.record_leader(LeaderStatus::Leader(at(0)), None);
     state.record_read(ReadResponse::Refused);

@@ -4,13 +4,13 @@ use super::*;
 use crate::monitor::read_limit::{
     LiftTrigger, lift_trigger, may_restart_leader, must_reload_for_shutdown,
 };
-use crate::monitor::state::ReadLimit;
+use crate::monitor::state::LogProgress::{Applied, Hidden, NotApplied};
 use crate::monitor::state::ReadResponse::{Accepted, Refused};
 
 /// Server 0 with the read limit, before its agent has responded.
 fn limited() -> MonitorState {
     let mut state = MonitorState::default();
-    state.read_limit = ReadLimit::set();
+    state.record_read_limit();
     state.record_cluster(IDLE.view());
     state
 }
@@ -28,7 +28,7 @@ fn unready_reason(state: &MonitorState) -> Option<Reason> {
 }
 
 #[test]
-fn limit_is_lifted_when_the_server_leads_would_be_ready_or_has_waited() {
+fn limit_is_lifted_30_s_after_the_first_response() {
     let mut state = limited();
     state.advance_to(seconds(100));
     state.record_leader(LeaderStatus::Refused, Some(failure()));
@@ -39,15 +39,48 @@ fn limit_is_lifted_when_the_server_leads_would_be_ready_or_has_waited() {
     assert!(!is_due(&state, Task::LiftReadLimit) && must_reload_for_shutdown(&state));
     state.advance_to(seconds(130));
     assert_eq!(lift_trigger(&state), Some(LiftTrigger::Timeout));
+}
 
+#[test]
+fn agent_that_never_responds_gets_one_reload() {
     let mut state = limited();
-    record_leader(&mut state, 0);
-    assert_eq!(lift_trigger(&state), Some(LiftTrigger::Leader));
-    record_leader(&mut state, 1);
-    assert_eq!(lift_trigger(&state), None);
-    state.record_voter_check(Ok(String::new()));
-    assert_eq!(lift_trigger(&state), Some(LiftTrigger::Ready));
+    state.advance_to(seconds(149));
+    assert!(!is_due(&state, Task::LiftReadLimit));
+    state.advance_to(seconds(150));
     assert!(is_due(&state, Task::LiftReadLimit));
+    state.read_limit.record_reload_request();
+    assert!(!is_due(&state, Task::LiftReadLimit));
+}
+
+#[test]
+fn leadership_and_readiness_lift_the_limit_only_if_the_applied_index_is_hidden() {
+    for (progress, leader, is_voter, expected) in [
+        (Applied, 1, false, Some(LiftTrigger::Applied)),
+        (Applied, 0, true, Some(LiftTrigger::Applied)),
+        (NotApplied, 0, true, None),
+        (NotApplied, 1, true, None),
+        (Hidden, 0, false, Some(LiftTrigger::Leader)),
+        (Hidden, 1, true, Some(LiftTrigger::Ready)),
+        (Hidden, 1, false, None),
+    ] {
+        let mut state = limited();
+        record_leader(&mut state, leader);
+        if is_voter {
+            state.record_voter_check(Ok(String::new()));
+        }
+        assert!(is_due(&state, Task::QueryLogProgress));
+        state.read_limit.record_progress(progress);
+        assert_eq!(lift_trigger(&state), expected, "{progress:?} {leader}");
+        assert_eq!(is_due(&state, Task::LiftReadLimit), expected.is_some());
+    }
+}
+
+#[test]
+fn target_index_holds_for_one_leader() {
+    let mut limit = limited().read_limit;
+    limit.record_target(at(1), 100);
+    assert_eq!(limit.target_index(at(1)), Some(100));
+    assert_eq!(limit.target_index(at(2)), None);
 }
 
 #[test]
@@ -110,12 +143,15 @@ fn follower_whose_reloads_fail_is_reported_but_never_restarted() {
 }
 
 #[test]
-fn leader_is_replaced_after_two_seconds_and_restarted_only_with_a_quorum() {
+fn leader_is_replaced_two_seconds_after_the_request_and_restarted_only_with_a_quorum() {
     let mut state = limited();
     record_leader(&mut state, 0);
     state.record_read(Refused);
+    state.advance_to(seconds(20));
+    state.read_limit.record_reload_request();
+    state.record_read(Refused);
     // Time without a response is no evidence.
-    state.advance_to(seconds(2));
+    state.advance_to(seconds(22));
     assert!(!is_due(&state, Task::ReplaceLimitedLeader));
     state.record_read(Refused);
     assert!(is_due(&state, Task::ReplaceLimitedLeader));
@@ -125,8 +161,14 @@ fn leader_is_replaced_after_two_seconds_and_restarted_only_with_a_quorum() {
     state.finish_task(Task::Query(Query::Cluster));
     assert!(may_restart_leader(&state));
     view.others.remove(&at(2));
-    state.record_cluster(view);
+    state.record_cluster(view.clone());
     assert!(!may_restart_leader(&state));
+
+    let mut single = view.clone();
+    single.peers = Some([at(0)].into());
+    state.record_cluster(single);
+    assert!(!is_due(&state, Task::ReplaceLimitedLeader));
+    state.record_cluster(view);
 
     record_leader(&mut state, 1);
     assert!(!is_due(&state, Task::ReplaceLimitedLeader));
