@@ -1,4 +1,5 @@
-//! Tests `doctor`'s fix for an early readiness probe, and the guide's step for existing client agents.
+//! Tests `doctor` with an early readiness probe and with servers that refuse reads, and the guide's
+//! step for existing client agents.
 
 use support::command::variable;
 use support::namespace::{TestNamespace, address};
@@ -22,6 +23,10 @@ spec:
         - {name: consul, image: CONSUL_IMAGE, args: [agent, -client=0.0.0.0, -retry-join=consul, -advertise=$(POD_IP)],
            env: [{name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}]}
 ";
+
+const REFUSE_READS: &str = r#"
+echo '{"limits": {"request_limits": {"mode": "enforcing", "read_rate": 0, "write_rate": -1}}}' \
+  >/consul/data/convene/read-limit/limit.json && consul reload && ! consul catalog datacenters"#;
 
 #[test]
 fn doctor_fixes_an_early_probe_and_existing_clients_run_under_convene() {
@@ -52,4 +57,10 @@ fn doctor_fixes_an_early_probe_and_existing_clients_run_under_convene() {
     servers.wait_for_cluster(3);
     servers.follow_fix("ReadinessProbe", "");
     assert_eq!(servers.wait_for_cluster(3), voters);
+
+    // The real limit ends too soon, so put it back into the directory that the agents still load.
+    for pod in ["consul-0", "consul-1", "consul-2"] {
+        servers.exec(pod, REFUSE_READS).unwrap();
+    }
+    servers.assert_no_findings("");
 }
