@@ -15,6 +15,7 @@ kind: StatefulSet
 metadata:
   name: kv
 spec:
+  replicas: 3
   template:
     spec:
       containers:

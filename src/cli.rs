@@ -1,5 +1,5 @@
-//! The command-line interface. Every flag can also be set through a `CONVENE_…` environment
-//! variable. An empty variable is treated as unset.
+//! The command-line interface. Every flag but `--lose-data` can also be set through a `CONVENE_…`
+//! environment variable. An empty variable is treated as unset.
 
 mod help;
 #[cfg(feature = "controllers")]

@@ -137,6 +137,12 @@ pub struct InjectArgs {
         hide_possible_values = true
     )]
     pub fast_failover: Option<bool>,
+    /// Accept a single server without a persistent volume
+    ///
+    /// Applying the output erases that server's data, so use this only for a new or throwaway
+    /// server. This flag has no environment variable.
+    #[arg(long)]
+    pub lose_data: bool,
 }
 
 #[derive(Debug, Args)]

@@ -21,6 +21,7 @@ pub(super) fn inject(args: &InjectArgs) -> Result<ExitCode, Failure> {
         token_secret: args.token_secret.clone(),
         pod_services: args.pod_services,
         fast_failover: args.fast_failover,
+        lose_data: args.lose_data,
     };
     let injected = inject_with_options(&text, &args.image, &options)
         .map_err(|failure| with_path(failure.reason, &failure))?;

@@ -57,6 +57,22 @@ fn command_prints_the_whole_manifest_or_nothing() {
     assert_eq!(run_inject(b""), (64, String::new()));
 }
 
+#[test]
+fn only_the_flag_accepts_the_loss_of_a_single_server() {
+    let mut set = stateful_set(&json!({"args": ["agent", "-server"], "volumeMounts": []}));
+    set["spec"]["replicas"] = json!(1);
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, set.to_string()).unwrap();
+    for (flags, code) in [(&[][..], 1), (&["--lose-data"], 0)] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_convene"));
+        command.env("CONVENE_LOSE_DATA", "true");
+        command.args(["inject", "--image", IMAGE]).args(flags);
+        let output = command.arg(file.path()).bounded_output().unwrap();
+        assert_eq!(output.status.code(), Some(code));
+        assert_eq!(output.stdout.is_empty(), code != 0);
+    }
+}
+
 /// Runs `convene doctor` against agents that are reachable only through convene's port, and returns
 /// the leader that it reports. Also asserts that `not_checked` has one entry for data hidden by
 /// ACLs, and one for the missing `kubectl`.

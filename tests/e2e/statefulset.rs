@@ -160,3 +160,32 @@ fn servers_get_their_first_volumes_under_writes() {
     let claims = servers.kubectl("get pods -o jsonpath={..claimName}");
     assert_eq!(claims, "data-consul-0 data-consul-1 data-consul-2");
 }
+
+#[test]
+fn single_server_gets_its_first_volume_through_a_snapshot() {
+    let mut servers = TestNamespace::new(&[]);
+    servers.allow_root();
+    servers.stateful_set = "consul".to_owned();
+    let manifest = parallel_manifest()
+        .replace("replicas: 3", "replicas: 1")
+        .replace("-bootstrap-expect=3", "-bootstrap-expect=1");
+    let (without_volume, _) = manifest.split_once("          volumeMounts").unwrap();
+    servers.write_file("consul.yaml", without_volume);
+    servers.sh("kubectl apply -f consul.yaml");
+    servers.wait_for_cluster(1);
+    let state = servers.store_whole_state(Acls::Off);
+    let refusal = servers.run_script("convene inject consul.yaml", &[]);
+    assert!(refusal.unwrap_err().contains("--lose-data"));
+
+    let pod = [("POD", "consul-0"), ("CONTAINER", "consul")];
+    let snapshots = "Save or restore a snapshot manually";
+    servers.run_block("backups.md", snapshots, "snapshot save", &pod);
+    servers.write_file("consul.yaml", &manifest);
+    servers
+        .run_commands("storage.md", "Add volumes to one or two servers")
+        .unwrap();
+    servers.run_block("backups.md", snapshots, "snapshot restore", &pod);
+    servers.delete(&[0]);
+    servers.wait_for_cluster(1);
+    servers.assert_whole_state(&state);
+}

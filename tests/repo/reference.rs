@@ -136,7 +136,7 @@ fn commands() -> String {
     cli.build();
     let mut described = BTreeMap::new();
     let mut text = format!(
-        "This page lists convene's commands and their flags. You can also set each flag through its environment variable. An empty environment variable is treated as unset.\n\nThese flags apply to all commands:\n{}",
+        "This page lists convene's commands and their flags. You can also set a flag through its environment variable, if it has one. An empty environment variable is treated as unset.\n\nThese flags apply to all commands:\n{}",
         arguments(&cli, &mut described)
     );
     write!(

@@ -13,6 +13,8 @@ pub struct Options {
     pub pod_services: Option<bool>,
     /// Whether to grant the permission that enables fast failover.
     pub fast_failover: Option<bool>,
+    /// Whether the rollout may erase a single server that has no persistent volume.
+    pub lose_data: bool,
 }
 
 /// A key of a Secret, written as `NAME[:KEY]`.

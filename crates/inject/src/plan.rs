@@ -21,8 +21,8 @@ use crate::values::name;
 use crate::version;
 use binary::Binary;
 use convene_consul::Version;
-use convene_pod::checks::may_wait_for_dns;
-use convene_pod::{Form, Image};
+use convene_pod::checks::{data_in_image_volume, may_wait_for_dns};
+use convene_pod::{DataVolumes, Form, Image};
 use convene_report::{Failure, Reason};
 use failover::FastFailover;
 use init_container::InitContainer;
@@ -79,6 +79,9 @@ pub struct Plan {
 impl Plan {
     pub fn new(servers: &Servers, options: &Options, image: &str) -> Result<Self, Failure> {
         validate(servers)?;
+        if !options.lose_data {
+            reject_data_loss(servers)?;
+        }
         let agent = &servers.agent;
         let generates_init_container = servers.generates_init_container()
             || options.init_container && agent.form != Form::Init;
@@ -197,6 +200,30 @@ fn validate(servers: &Servers) -> Result<(), Failure> {
         _ => return Ok(()),
     };
     Err(servers.rejection(Reason::CommandUnclear, &problem))
+}
+
+/// Rejects a single plain server whose only copy of the data is lost when the rollout replaces its
+/// Pod. With `bootstrap_expect` above 1, it has peers outside this StatefulSet.
+fn reject_data_loss(servers: &Servers) -> Result<(), Failure> {
+    let agent = &servers.agent;
+    let has_peers =
+        !servers.is_single_server() || agent.config.number("bootstrap_expect") > Some(1);
+    let is_persistent = DataVolumes::of(agent, &servers.objects.spec).keeps_raft_log()
+        && data_in_image_volume(agent).is_none();
+    if agent.form != Form::Plain || has_peers || is_persistent {
+        return Ok(());
+    }
+    Err(servers.rejection(
+        Reason::ConsulWithoutData,
+        &format!(
+            "adding convene replaces the only server's Pod, which erases its data, because no \
+             persistent volume is mounted at {}. Save a snapshot, add that volume, run `convene \
+             inject` again, and restore the snapshot: \
+             docs/storage.md#add-volumes-to-one-or-two-servers. If the server is new or its data \
+             is disposable, pass --lose-data",
+            agent.data_dir.as_deref().unwrap_or("its data directory")
+        ),
+    ))
 }
 
 /// Returns the `terminationGracePeriodSeconds` to set.

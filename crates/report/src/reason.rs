@@ -324,8 +324,10 @@ reasons! {
     /// warns, but may be unable to transfer leadership. To do: [Upgrade
     /// Consul](../upgrade.md#upgrade-consul), through the versions that `convene inject` lists.
     ConsulTooOld => Negative,
-    /// The manifest runs `consul agent -dev`, which keeps no data. To do: Run a server with a data
-    /// directory, such as `consul agent -server -data-dir=/consul/data`.
+    /// The manifest runs `consul agent -dev`, or a single server without a persistent volume, whose
+    /// data the rollout would erase. To do: Replace `-dev` with `-server` and `-data-dir`. [Give a
+    /// single server a volume](../storage.md#add-volumes-to-one-or-two-servers), or pass
+    /// `--lose-data` if its data is disposable.
     ConsulWithoutData => Negative,
     /// An existing Service has the name that convene needs for a per-Pod Service. To do: Keep the
     /// Service, since a server may advertise its address, and add convene to the manifest by hand.

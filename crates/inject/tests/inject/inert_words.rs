@@ -82,6 +82,7 @@ fn outcome(seed: u64, word: &str) -> String {
         init_container: random.u8(..4) == 0,
         token_secret: random.bool().then(|| "token".parse().unwrap()),
         pod_services: None,
+        lose_data: false,
         fast_failover: None,
     };
     let text = match inject_with_options(&set.to_string(), IMAGE, &options) {

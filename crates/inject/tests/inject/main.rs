@@ -12,6 +12,7 @@
 mod access;
 mod address;
 mod adoption;
+mod data_loss;
 mod failover;
 mod formatting;
 mod hazards;

@@ -262,6 +262,7 @@ fn single_server_is_warned_about_its_data_but_not_about_peers() {
         ["TokenMissing", "DataNotPersistent"]
     );
     assert!(warnings(&set.to_string()).concat().contains("snapshot"));
+    set = injected(&set);
     set["spec"]["replicas"] = json!(1);
     assert_eq!(checks(&set.to_string()), ["DataNotPersistent"]);
     assert!(warnings(&set.to_string()).concat().contains("snapshot"));

@@ -26,7 +26,7 @@ fn long_script_changes_in_one_line() {
     let steps = "              echo step\n".repeat(2000);
     let script = format!("{steps}              consul agent -server\n");
     let manifest = format!(
-        "kind: StatefulSet\nmetadata: {{name: kv}}\nspec:\n  template:\n    spec:\n      \
+        "kind: StatefulSet\nmetadata: {{name: kv}}\nspec:\n  replicas: 3\n  template:\n    spec:\n      \
          containers:\n        - name: consul\n          command:\n            - sh\n            \
          - -c\n            - | # why\n{script}"
     );
