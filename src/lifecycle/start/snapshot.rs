@@ -42,7 +42,7 @@ async fn try_remove_conflicting(context: &Context) -> Result<(), Box<dyn Error>>
     let mut has_moved_one = false;
     while let Some((name, conflict)) = find_conflict(data, &store)? {
         let evidence = match conflict {
-            Conflict::WalEndsEarlier => "the server stopped before it had loaded that snapshot",
+            Conflict::LogEndsEarlier => "the server stopped before it had loaded that snapshot",
             Conflict::LaterTerm => "the cluster has continued without that snapshot",
             Conflict::AbandonedRecovery => {
                 data.delete_snapshot(&format!("{SNAPSHOTS}/{name}"))?;
@@ -110,13 +110,14 @@ fn find_conflict(
         return Ok(None);
     };
     let (_, index) = newest.position;
-    let Some(entry) = store.last_entry_up_to(index)? else {
+    let last_entry = store.last_entry_up_to(u64::MAX)?;
+    let Some((entry, (_, last_index))) = store.last_entry_up_to(index)?.zip(last_entry) else {
         return Ok(None);
     };
     let directory = format!("{SNAPSHOTS}/{}", newest.name);
     let conflict = if peers_json::is_recovery_snapshot(data, &directory)? {
         Conflict::AbandonedRecovery
-    } else if let Some(conflict) = conflict(newest.position, entry, store.kind) {
+    } else if let Some(conflict) = conflict(newest.position, entry, last_index) {
         conflict
     } else {
         return Ok(None);

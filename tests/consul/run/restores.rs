@@ -108,10 +108,8 @@ impl Cluster {
     }
 }
 
-#[test]
-#[ignore = "needs consul"]
-fn single_server_with_a_wal_continues_with_its_live_data() {
-    let (mut cluster, backup) = Cluster::single(WAL);
+fn single_server_continues_with_its_live_data(store: &'static str) {
+    let (mut cluster, backup) = Cluster::single(store);
     let state = cluster.servers[0].store_whole_state();
     cluster.interrupt(&backup);
     let snapshot = Backup::newest(&cluster.servers[0]);
@@ -129,19 +127,18 @@ fn single_server_with_a_wal_continues_with_its_live_data() {
 
 #[test]
 #[ignore = "needs consul"]
-fn single_server_with_bolt_completes_the_restore() {
-    let (mut cluster, backup) = Cluster::single(BOLT);
-    cluster.interrupt(&backup);
-    for _ in 0..2 {
-        cluster.restart_all();
-        assert_eq!((cluster.data(), cluster.moved()), ("backup", vec![0]));
-    }
+fn single_server_with_a_wal_continues_with_its_live_data() {
+    single_server_continues_with_its_live_data(WAL);
 }
 
 #[test]
 #[ignore = "needs consul"]
-fn leader_with_a_wal_returns_with_the_live_data_and_its_vote() {
-    let (mut cluster, mut backup) = Cluster::three(WAL);
+fn single_server_with_bolt_continues_with_its_live_data() {
+    single_server_continues_with_its_live_data(BOLT);
+}
+
+fn leader_returns_with_the_live_data_and_its_vote(store: &'static str) {
+    let (mut cluster, mut backup) = Cluster::three(store);
     let id = node_id(&cluster.servers[0]);
     cluster.interrupt(&backup);
     cluster.start(0);
@@ -168,29 +165,33 @@ fn leader_with_a_wal_returns_with_the_live_data_and_its_vote() {
 
 #[test]
 #[ignore = "needs consul"]
-fn leader_with_bolt_is_repaired_at_its_second_start() {
+fn leader_with_a_wal_returns_with_the_live_data_and_its_vote() {
+    leader_returns_with_the_live_data_and_its_vote(WAL);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn leader_with_bolt_returns_with_the_live_data_and_its_vote() {
+    leader_returns_with_the_live_data_and_its_vote(BOLT);
+}
+
+/// As in the init container form, whose container restarts without `convene init`.
+#[test]
+#[ignore = "needs consul"]
+fn leader_with_bolt_that_has_returned_without_convene_is_repaired_at_its_next_start() {
     let (mut cluster, mut backup) = Cluster::three(BOLT);
     for (round, index) in [backup.position().1, 1_000_000].into_iter().enumerate() {
         backup.meta["Index"] = json!(index);
         cluster.interrupt(&backup);
         put_on_all(&cluster.servers[1..], "meanwhile", &index.to_string());
-        cluster.start(0);
+        let flags = [&["-server", "-node=consul-server-0"], &cluster.flags[..]].concat();
+        cluster.servers[0].run_plain(&consul_binary(), &flags);
         cluster.until_first_has_a_later_term();
-        assert_eq!(cluster.moved(), [round, 0, 0]);
         cluster.servers[0].kill();
         cluster.start(0);
         assert_eq!(cluster.data(), "live");
         assert_eq!(cluster.moved(), [round + 1, 0, 0]);
     }
-
-    // A leader that returns immediately can win the election, which completes the restore.
-    cluster.interrupt(&backup);
-    cluster.start(0);
-    cluster.until_first_has_a_later_term();
-    cluster.servers[0].kill();
-    cluster.start(0);
-    let expected_moves = if cluster.data() == "live" { 3 } else { 2 };
-    assert_eq!(cluster.moved(), [expected_moves, 0, 0]);
 }
 
 /// Also stops a follower while it installs the restored snapshot.
@@ -211,7 +212,7 @@ fn completed_restores_are_kept(store: &'static str) {
     Backup::newest(&cluster.servers[0]).copy_to(&cluster.servers[2]);
     cluster.start(2);
     assert_eq!(cluster.data(), "backup");
-    assert_eq!(cluster.moved(), [0, 0, usize::from(store == WAL)]);
+    assert_eq!(cluster.moved(), [0, 0, 1]);
 }
 
 #[test]

@@ -15,42 +15,39 @@
 //! The snapshot must stay:
 //!
 //! - after a completed restore, snapshot installation or recovery. A WAL then has no entry up to
-//!   the snapshot's index, and BoltDB has none of a later term.
-//! - if a BoltDB log merely ends below the snapshot. BoltDB keeps its old entries, so the server
-//!   may have acknowledged that snapshot.
+//!   the snapshot's index. BoltDB keeps its old entries, but continues after the snapshot.
 //! - unless the previous snapshot and the log are intact and together hold all data.
 //! - while `peers.json` exists, or while another agent uses the volume.
 //!
-//! With BoltDB, the conflict therefore shows only at the start after next, and only if the server
-//! has taken no snapshot since. `convene init` does not run again for a restarted container, so it
-//! finds a conflict only in the next Pod.
+//! A follower with BoltDB may have acknowledged a snapshot that no entry follows yet. It can still
+//! start without it: the leader's snapshot holds only committed entries, and a restore succeeds only
+//! once the next entry is committed.
+//!
+//! `convene init` does not run again for a restarted container, so it finds a conflict only in the
+//! next Pod.
 
 use convene_consul::LogPosition;
-use convene_consul::raft_files::StoreKind;
 use std::ops::RangeInclusive;
 
 /// Evidence that a snapshot is not part of the server's history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Conflict {
-    /// The WAL ends below the snapshot. Consul empties the WAL before it announces or acknowledges
-    /// such a snapshot, so no other server relies on it.
-    WalEndsEarlier,
+    /// The log ends below the snapshot, so the server has acknowledged no entry that follows it.
+    LogEndsEarlier,
     /// The snapshot covers the index of an entry from a later term, which it cannot contain.
     LaterTerm,
     /// A recovery built the snapshot, but has no `peers.json`, and the log was never emptied.
     AbandonedRecovery,
 }
 
-/// Compares a snapshot with `entry`, the last log entry up to the snapshot's index. Terms never
-/// decrease within a log, so no earlier entry needs to be checked.
-pub fn conflict(snapshot: LogPosition, entry: LogPosition, store: StoreKind) -> Option<Conflict> {
-    let ((snapshot_term, snapshot_index), (entry_term, entry_index)) = (snapshot, entry);
+/// Compares a snapshot with `entry`, the last log entry up to the snapshot's index, and with the
+/// log's `last_index`. Terms never decrease within a log, so no earlier entry needs to be checked.
+pub fn conflict(snapshot: LogPosition, entry: LogPosition, last_index: u64) -> Option<Conflict> {
+    let ((snapshot_term, snapshot_index), (entry_term, _)) = (snapshot, entry);
     if entry_term > snapshot_term {
         Some(Conflict::LaterTerm)
-    } else if store == StoreKind::Wal && entry_index < snapshot_index {
-        Some(Conflict::WalEndsEarlier)
     } else {
-        None
+        (last_index < snapshot_index).then_some(Conflict::LogEndsEarlier)
     }
 }
 
@@ -65,24 +62,19 @@ pub fn log_is_complete(log: &RangeInclusive<u64>, previous: Option<LogPosition>)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use Conflict::{LaterTerm, WalEndsEarlier};
+    use Conflict::{LaterTerm, LogEndsEarlier};
 
     #[test]
     fn only_an_unannounced_or_superseded_snapshot_conflicts() {
-        for (case, entry, with_wal, with_bolt) in [
-            ("an ordinary snapshot", (3, 50), None, None),
-            (
-                "a log that ends earlier",
-                (3, 49),
-                Some(WalEndsEarlier),
-                None,
-            ),
-            ("a lagging follower", (2, 10), Some(WalEndsEarlier), None),
-            ("a new leader", (4, 50), Some(LaterTerm), Some(LaterTerm)),
-            ("new servers", (4, 9), Some(LaterTerm), Some(LaterTerm)),
+        for (case, entry, last_index, expected) in [
+            ("an ordinary snapshot", (3, 50), 50, None),
+            ("a log that ends earlier", (3, 49), 49, Some(LogEndsEarlier)),
+            ("a lagging follower", (2, 10), 10, Some(LogEndsEarlier)),
+            ("a log that continues after a gap", (2, 10), 51, None),
+            ("a new leader", (4, 50), 60, Some(LaterTerm)),
+            ("new servers", (4, 9), 9, Some(LaterTerm)),
         ] {
-            let found = [StoreKind::Wal, StoreKind::BoltDb].map(|it| conflict((3, 50), entry, it));
-            assert_eq!(found, [with_wal, with_bolt], "{case}");
+            assert_eq!(conflict((3, 50), entry, last_index), expected, "{case}");
         }
     }
 
