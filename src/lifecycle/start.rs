@@ -4,7 +4,8 @@
 //! `prepare_server` runs these steps:
 //!
 //! 1. `advertise` chooses the server's address.
-//! 2. `facts` reads the volume and the cluster marker, and queries the peers.
+//! 2. `facts` reads the volume and the cluster marker, and queries the peers. `other_cluster`
+//!    compares the volume's Raft peers with a leader's.
 //! 3. `decide` applies the rules. If the server must wait, it goes back to step 2.
 //! 4. `commit` records the start before the agent can act on it. If the server starts on its
 //!    snapshot, `missing_log` first gives it an empty log.
@@ -24,6 +25,7 @@ mod log_store;
 mod missing_log;
 mod node_id;
 mod old_address;
+mod other_cluster;
 mod overrides;
 mod progress;
 mod render;
@@ -39,7 +41,7 @@ use crate::lifecycle::observe::promotion;
 use crate::lifecycle::peers::find_for_client;
 use crate::lifecycle::{gossip, wiring};
 use crate::settings::{Config, Container};
-use crate::volume::{READ_LIMIT, START_NOW};
+use crate::volume::{OTHER_CLUSTER, READ_LIMIT, START_NOW};
 use advertise::Advertised;
 use commit::{record_client_start, record_start};
 use convene_consul::rpc::diagnose_certificate;
@@ -51,11 +53,12 @@ use convene_rules::explain;
 use convene_rules::start::promotion::joins_as_non_voter;
 use convene_rules::start::read_limit::{election_blocker, may_have_log_to_apply};
 use convene_rules::start::{
-    Decision, Rule, StartFacts, StartPlan, decide, destructive_repair, servers_with_data,
-    should_suggest_start_now, start_now,
+    Decision, Rule, StartFacts, StartPlan, decide, destructive_repair, should_suggest_start_now,
+    start_now, supplies_forced_vote,
 };
 use facts::observe;
 use nix::sys::signal::Signal;
+use other_cluster::ClusterComparison;
 use progress::{LastResorts, WaitReporter};
 use render::{RenderedConfig, write_config};
 use std::fs::{self, File};
@@ -146,9 +149,7 @@ async fn prepare_server(
     {
         context.events.warn(problem.reason, &problem.message).await;
     }
-    if start.rule == Rule::Vote {
-        // This server lost its data, and votes only because too few servers have data to elect a
-        // leader without it.
+    if supplies_forced_vote(&facts, start) {
         warn_about_data_loss(context, &facts).await;
     }
     let last_address = context.data.last_gossip_address(facts.node_name);
@@ -185,20 +186,20 @@ async fn wait_for_start<'a>(
     address: &Advertised,
     early_reads: EarlyReads,
 ) -> Result<(StartPlan, StartFacts<'a>), Failure> {
-    let mut own_ips = context.config.own_addresses();
-    own_ips.extend(address.ip.iter().chain(&address.service_ips));
     let (mut progress, start_time) = (WaitReporter::new(context), Instant::now());
     let recovery_crash_blocker = pending_recovery::recovery_crash_blocker(context).await;
     let mut decisions = DecisionLog::new("start");
     let mut has_announced_predecessor = false;
+    let mut comparison = ClusterComparison::default();
     loop {
         let mut marker = read_marker(context).await;
         if !context.data.has_raft_log()? {
             marker = record_own_loss(context, &marker).await.unwrap_or(marker);
         }
-        let mut facts = observe(context, marker, &own_ips, start_time).await?;
+        let mut facts = observe(context, marker, address, start_time).await?;
         state_file::replace_if_safe(context, &mut facts).await?;
         cancel_obsolete_recovery(context, &mut facts)?;
+        comparison.update(&context.data, &mut facts);
         if let Some(blocker) = &recovery_crash_blocker
             && facts.volume.has_peers_json
         {
@@ -379,27 +380,16 @@ async fn is_start_forced(context: &Context, blocker: &Failure) -> Result<bool, F
     Ok(true)
 }
 
-/// Warns that the cluster continues with the data of a minority of its servers.
+/// Warns that this server's forced vote can elect a server that lacks writes.
 async fn warn_about_data_loss(context: &Context, facts: &StartFacts<'_>) {
-    let peers_with_data = match facts.marker.marker() {
-        Some(marker) => servers_with_data(marker, &facts.discovery),
-        None => facts.discovery.peers_with_cluster().collect(),
-    };
-    let why = match (&facts.leftovers, facts.marker.marker()) {
-        (Some(_), _) => "its Raft log is missing",
-        (None, Some(_)) => "its PersistentVolumeClaim was deleted",
-        (None, None) => "its volume is empty, and all other voters have responded",
-    };
-    let names: Vec<&str> = peers_with_data
-        .iter()
+    let names: Vec<&str> = (facts.discovery.peers_with_cluster())
         .map(|(peer, _)| peer.node_name.as_deref().unwrap_or(&peer.name))
         .collect();
     let message = format!(
-        "the data of {} is considered lost, because {why}. Too few servers have data to elect a \
-         leader, so this server votes. The cluster continues with the data of {}. Writes that \
-         existed only on lost volumes are lost",
+        "{} votes without its data, on the operator's request. The cluster can continue with the \
+         data of {}, and writes that only other volumes had are then lost",
         context.config.pod_name(),
-        names.join(" and "),
+        names.join(" or "),
     );
     context.events.warn(Reason::DataLost, &message).await;
 }
@@ -421,17 +411,20 @@ async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
     })
 }
 
-/// Deletes [`START_NOW`], which applies to a single start, and [`SERVER_METADATA_FILE`].
+/// Deletes [`START_NOW`] and [`OTHER_CLUSTER`], which apply to a single start, and
+/// [`SERVER_METADATA_FILE`].
 ///
 /// Consul refuses to start if [`SERVER_METADATA_FILE`] is corrupt or more than a week old, so a
 /// cluster that was down for a week would never come back. Deleting the file also disables Consul's
-/// protection against stale servers, and convene provides its own protection only with a cluster
-/// marker. So the file is kept if the user opts in to Consul's protection by setting
+/// protection against stale servers, and convene's own protection needs a cluster marker or a
+/// leader. So the file is kept if the user opts in to Consul's protection by setting
 /// `server_rejoin_age_max`.
 fn delete_one_shot_files(context: &Context) -> Result<(), Failure> {
     let Context { config, data, .. } = context;
-    if let Err(error) = data.delete_file(START_NOW) {
-        handle_unwritable_volume(context, error)?;
+    for file in [START_NOW, OTHER_CLUSTER] {
+        if let Err(error) = data.delete_file(file) {
+            handle_unwritable_volume(context, error)?;
+        }
     }
     if config.agent().get("server_rejoin_age_max").is_none() {
         let _ = fs::remove_file(data.path.join(SERVER_METADATA_FILE));

@@ -98,8 +98,8 @@ fn lose_two_disks_and_recover_by_hand(
     );
 }
 
-/// First the PVCs of two servers are deleted, and the cluster recovers automatically. Then the same
-/// data is lost while the PVCs still exist, which requires an operator's decision.
+/// First the PVCs of two servers are deleted, and the operator recovers by election. Then the same
+/// data is lost while the PVCs still exist, and the operator recovers by hand.
 #[test]
 fn surviving_server_becomes_leader_after_the_others_lose_their_data() {
     let (servers, before, state) = secure_cluster(&["secure"]);
@@ -107,6 +107,7 @@ fn surviving_server_becomes_leader_after_the_others_lose_their_data() {
     servers.assert_whole_state(&state);
     servers.kubectl("delete pvc data-consul-server-1 data-consul-server-2 --wait=false");
     servers.kill(&[1, 2]);
+    servers.force_vote(&before[1].name);
     let after = servers.wait_for_cluster(3);
     assert_eq!(after[0], before[0]);
     servers.assert_whole_state(&state);

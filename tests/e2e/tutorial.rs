@@ -21,10 +21,7 @@ fn the_key_of_the_tutorial_survives_a_restart_and_the_loss_of_two_disks() {
     assert_ne!(servers.wait_for_cluster(3)[2].id, voters[2].id);
 
     run("Delete two disks");
-    servers.wait_for("the Event DataLost", || {
-        let events = servers.get("events --field-selector=reason=DataLost");
-        !events.is_empty()
-    });
+    assert_eq!(servers.wait_for_cluster(3)[0], voters[0]);
 
     run("Read the key");
     let key = servers.request_any(Method::GET, "/v1/kv/greeting", "");

@@ -87,9 +87,8 @@ fn servers_that_lost_their_logs_continue_with_a_snapshot() {
     servers.retry("a forced start", || {
         servers.exec(&before[1].name, "touch /consul/data/convene/start-now")
     });
-    // One vote elects the forced server, after which the third server may join under a new ID.
-    let after = servers.wait_for_cluster(3);
-    assert_eq!(after[1], before[1]);
-    assert!(after[0] == before[0] || after[2] == before[2], "{after:?}");
+    servers.force_vote(&before[2].name);
+    // One vote elects the first forced server, and the third server joins under a new ID.
+    assert_eq!(servers.wait_for_cluster(3)[1..], before[1..]);
     servers.assert_whole_state(&state);
 }

@@ -200,6 +200,10 @@ reasons! {
     /// The data on the volume is stale. Starting with it could undo acknowledged writes. To do:
     /// Wait for a leader, and see [stale data](../recovery.md#stale-data).
     VolumeOutdated => TryAgain,
+    /// The volume has the data of another cluster than the other servers, as after a scale-up onto
+    /// the PVCs of an earlier installation. To do: [Choose one of the two
+    /// clusters](../recovery.md#a-volume-of-another-cluster).
+    VolumeOfAnotherCluster => TryAgain,
     /// `-node-id` differs from the node ID stored on the volume. To do: Remove that flag.
     NodeIdChanged => TryAgain,
     /// Another server already uses the node ID that this server's `-node-id` flag sets. To do:
@@ -458,8 +462,8 @@ reasons! {
     /// Pod stops. To do: Nothing if the other servers are ready, because this server then rejoins
     /// with an empty volume. Otherwise retain the volume with the command in the message.
     ClaimTerminating => NeedsOperator,
-    /// Acknowledged writes may be lost. Either so many servers have lost their data that convene
-    /// lets empty servers vote, or a server [without a Raft
+    /// Acknowledged writes may be lost. Either you let an empty server vote with `convene/start-now`,
+    /// or a server [without a Raft
     /// log](../runbook.md#the-raft-log-is-missing) starts on its snapshot. To do: Check whether
     /// your applications are missing writes.
     DataLost => NeedsOperator,

@@ -18,6 +18,8 @@ pub struct Discovery {
     pub failures: Vec<String>,
     /// The StatefulSet's replicas, if the Kubernetes API could be read.
     pub replicas: Option<u32>,
+    /// Whether the StatefulSet has `podManagementPolicy: OrderedReady`.
+    pub creates_pods_in_order: bool,
     /// Whether `retry_join` names a server outside of this server's StatefulSet.
     pub has_external_server: bool,
     /// Whether a source returned this server too, which proves that the source's DNS name or

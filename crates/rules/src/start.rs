@@ -14,11 +14,12 @@
 //! | | has a damaged state file, so it may belong to another server | refuse, unless the operator adopted the volume |
 //! | | is empty or possibly stale, and the marker is unreadable | wait |
 //! | `OldData` | has stale data: the cluster continued without it | wait for a leader, then join as an empty server |
+//! | | has the data of [another cluster](other_cluster) than a discovered leader | wait for a leader of its own cluster, or for the operator |
 //! | `Data` | has any other data | start |
 //! | `Join` | is empty, and a cluster with a leader exists | wait until the cluster can no longer request this server's previous vote, then join |
-//! | `Vote` | is empty, too few servers have data to elect a leader, and no other data can come back | vote for the servers with data |
+//! | `Vote` | is empty, and neither the voters with data nor the empty ones are a quorum | vote for the servers with data |
 //! | | is empty, and the marker records a cluster | wait for a server with data |
-//! | `Bootstrap` | is empty, and no cluster exists | once the server count is known, wait up to a minute for unresponsive peers, then bootstrap |
+//! | `Bootstrap` | is empty, and no cluster exists | once the server count is known, wait for peers that may have data, then bootstrap |
 //!
 //! A server that has [lost only its log](missing_log) counts as empty, but never bootstraps over
 //! the data that it has left. It waits, or as a single server starts on its snapshot (`Snapshot`).
@@ -31,21 +32,22 @@
 //! A peer's response or the cluster marker can prove that a cluster exists. A failed query never
 //! proves that none does.
 //!
-//! With ACLs and without a marker, a server waits in these cases although plain Consul would
-//! recover:
+//! If a quorum of the voters is empty, they wait for the operator, where plain Consul would stay
+//! without a leader or lose writes. With ACLs and without a marker, a server also waits in these
+//! cases although plain Consul would recover:
 //!
 //! - convene has no token, and a voter loses its disk while another server has data but is not a
 //!   voter yet. `convene rescue` with a token repairs this.
 //! - The servers have no TLS, one returns empty at its old address, and `autopilot.min_quorum` is
 //!   set. Neither autopilot nor convene can remove its predecessor, so the operator must.
-//! - The servers have no TLS, and most return empty at new addresses with a fixed `-node-id`.
-//!   `convene rescue` repairs this.
 
+mod bootstrap;
 pub mod commit;
 mod join;
 pub mod missing_log;
 pub mod node_id;
 pub mod old_address;
+pub mod other_cluster;
 pub mod promotion;
 pub mod read_limit;
 pub mod snapshot;
@@ -54,9 +56,11 @@ mod vote;
 
 use crate::cluster::ledger::VolumeRecord;
 use crate::cluster::marker::MarkerStatus;
-use crate::discovery::{Discovery, Peer, PeerStatus};
+use crate::discovery::Discovery;
 use crate::volume::{PersistedState, STATE};
+use bootstrap::{bootstrap, must_defer_to_first_pod};
 use clap::ValueEnum;
+use convene_consul::RaftPeer;
 use convene_consul::quorum::bootstrap_expect;
 use convene_consul::raft_files::Leftovers;
 use convene_kubernetes::stateful_set::{Ordinal, marker_name};
@@ -66,19 +70,6 @@ use node_id::{NodeIdFile, NodeIdSetting};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
-pub use vote::servers_with_data;
-
-/// How long an empty server waits for unresponsive peers if there is no evidence of a cluster.
-/// NetworkPolicies and DNS can delay a new Pod's first connections for this long.
-const UNRESPONSIVE_PEER_TIMEOUT: Duration = Duration::from_secs(60);
-/// Like [`UNRESPONSIVE_PEER_TIMEOUT`], but outside Kubernetes.
-const UNRESPONSIVE_PEER_TIMEOUT_WITHOUT_POD: Duration = Duration::from_secs(2);
-/// How long an empty server waits for a server that is starting with data, if no marker records a
-/// cluster.
-const STARTING_PEER_TIMEOUT: Duration = Duration::from_secs(60);
-/// Like [`STARTING_PEER_TIMEOUT`], for peers that are not listening yet. After a full outage, the
-/// Pods start at roughly the same time.
-const START_SKEW: Duration = Duration::from_secs(15);
 
 /// How long a server with data waits for the cluster marker if a peer reports a leader, in which
 /// case the marker may show the data to be stale. The API server can be unavailable for this long
@@ -117,6 +108,10 @@ pub struct StartFacts<'a> {
     pub identity: Identity<'a>,
     /// This server's addresses, including the one at which Consul lists it.
     pub own_addresses: BTreeSet<IpAddr>,
+    /// Whether the server advertises its per-Pod Service, and so has its predecessor's address.
+    pub has_own_service: bool,
+    /// Whether the agent may have config that convene cannot read, such as its TLS settings.
+    pub may_lack_config: bool,
     /// The effective server count, derived from `user_expect` and the StatefulSet's replicas.
     pub expect: Expect,
     /// The user-configured `bootstrap_expect`.
@@ -137,11 +132,14 @@ pub struct StartFacts<'a> {
     /// this volume may be a stale copy.
     pub peer_on_old_claim: Option<String>,
     pub marker: MarkerStatus,
-    /// The UIDs of peers' deleted PVCs, which the marker may not reflect yet.
-    pub deleted_claims: BTreeSet<String>,
+    /// The volume's record that its data is of [another cluster](other_cluster) than a leader's.
+    pub other_cluster_record: Option<String>,
+    /// The Raft configuration in the volume's Raft files. Empty if it is unreadable, or was not
+    /// [needed](other_cluster::needs_stored_peers).
+    pub stored_peers: Vec<RaftPeer>,
     pub discovery: Discovery,
     /// The StatefulSet's other Pods, if `--discover` has replaced that source and this server
-    /// [waits for its peers](waits_for_peers_of_new_cluster). They are only counted, never joined.
+    /// [counts them](counts_siblings). They are never joined.
     pub siblings: Discovery,
     /// The time since discovery started.
     pub waited: Duration,
@@ -296,9 +294,11 @@ pub fn starts_regardless_of_peers(facts: &StartFacts<'_>) -> bool {
         && decide(facts) == Decision::Start(Rule::Data.start())
 }
 
-/// Whether this server waits to find out whether a cluster exists, and has no evidence of one.
-pub fn waits_for_peers_of_new_cluster(facts: &StartFacts<'_>) -> bool {
-    !facts.discovery.has_cluster()
+/// Whether this server waits to find out whether a cluster exists, and its siblings can answer that.
+/// They cannot if discovery excludes this server, because it then names other servers to join.
+pub fn counts_siblings(facts: &StartFacts<'_>) -> bool {
+    facts.discovery.includes_self
+        && !facts.discovery.has_cluster()
         && matches!(decide(facts), Decision::Wait(blocker) if blocker.reason == Reason::PeerUnknown)
 }
 
@@ -328,10 +328,11 @@ fn apply_rules(facts: &StartFacts<'_>) -> Decision {
     let peer_has_cluster = facts.discovery.has_cluster();
     match (facts.volume.has_data, peer_has_cluster) {
         (true, _) if is_stale(facts) => with_stale_data(facts),
+        (true, _) if let Some(blocker) = other_cluster::blocker(facts) => Decision::Wait(blocker),
         (true, _) => Decision::Start(with_data(facts, peer_has_cluster)),
         (false, true) => join(facts),
         (false, false) if facts.marker.has_cluster() => wait_for_data(facts),
-        (false, false) => wait_for_starting_servers(facts).unwrap_or_else(|| bootstrap(facts)),
+        (false, false) => bootstrap::decide(facts),
     }
 }
 
@@ -412,11 +413,11 @@ fn has_marker_wait_timed_out(facts: &StartFacts<'_>) -> bool {
 
 /// Returns the plan to use if the operator overrides the wait for `blocker`, or `None` if that wait
 /// cannot be overridden. An empty server never bootstraps this way, but may take over its
-/// predecessor's vote. Data that is known to be stale and another server's volume are never
-/// started.
+/// predecessor's vote. Data that is known to be stale, and the volume of another server or cluster,
+/// are never started.
 pub fn start_now(facts: &StartFacts<'_>, blocker: &Failure) -> Option<StartPlan> {
     let may_start = if facts.volume.has_data {
-        blocker.reason == Reason::ClusterMarkerUnreadable
+        blocker.reason == Reason::ClusterMarkerUnreadable && other_cluster::blocker(facts).is_none()
     } else {
         blocker.reason.can_be_overridden()
     };
@@ -487,6 +488,17 @@ pub fn inherits_vote(facts: &StartFacts<'_>) -> bool {
     can_reuse_node_id && discovery.has_cluster() && discovery.leader().is_none()
 }
 
+/// Whether a forced start lets a leaderless cluster count this empty server's vote. Raft finds a
+/// voter by its node ID, or else by its address.
+pub fn supplies_forced_vote(facts: &StartFacts<'_>, start: StartPlan) -> bool {
+    let mut voters =
+        (facts.discovery.peers_with_cluster()).flat_map(|(_, it)| it.possible_voters());
+    start.rule == Rule::StartNow
+        && !facts.volume.has_data
+        && facts.discovery.leader().is_none()
+        && (inherits_vote(facts) || voters.any(|voter| facts.is_own_address(&voter)))
+}
+
 /// Returns the node ID that an empty server inherits from its predecessor when there is no marker
 /// to record it. With that ID, the server is a voter immediately.
 pub fn inherited_node_id(start: StartPlan, facts: &StartFacts<'_>) -> Option<String> {
@@ -507,11 +519,7 @@ pub fn inherited_node_id(start: StartPlan, facts: &StartFacts<'_>) -> Option<Str
 fn are_all_servers_empty(facts: &StartFacts<'_>) -> bool {
     facts.waited >= MARKER_TIMEOUT_IF_ALL_EMPTY
         && found_expected_servers(facts)
-        && facts
-            .discovery
-            .peers
-            .iter()
-            .all(|peer| matches!(peer.status, PeerStatus::Uninitialized | PeerStatus::Empty))
+        && facts.discovery.peers.iter().all(bootstrap::is_empty)
 }
 
 /// Whether discovery found at least as many servers as the user's `bootstrap_expect`.
@@ -704,110 +712,6 @@ fn with_data(facts: &StartFacts<'_>, peer_has_cluster: bool) -> StartPlan {
         bootstrap_expect,
         ..Rule::Data.start()
     }
-}
-
-/// Gives peers time to start when no marker records a cluster. The marker may be unused or have
-/// been deleted, so only a running agent can prove that a cluster exists. If this empty agent
-/// started first, peers with data could mistake it for the voter that previously had its address,
-/// and request its vote.
-///
-/// The servers of a new cluster wait only until most of them have reported that they are empty.
-/// Cluster DNS caches the first Pod's answer, which lacks the others, so the
-/// [`StartFacts::siblings`] count too. They must not if any of them has data.
-fn wait_for_starting_servers(facts: &StartFacts<'_>) -> Option<Decision> {
-    let is_in_pod = facts.identity.namespace.is_some();
-    if !is_in_pod {
-        return None;
-    }
-    let peers = &facts.discovery.peers;
-    let starting_peer = peers
-        .iter()
-        .find(|peer| peer.status == PeerStatus::Starting);
-    let size = facts.expect.servers()? as usize;
-    let is_empty =
-        |peer: &Peer| matches!(peer.status, PeerStatus::Empty | PeerStatus::Uninitialized);
-    let siblings = &facts.siblings;
-    let has_sibling_with_data = siblings
-        .peers
-        .iter()
-        .any(|peer| peer.responds() && !is_empty(peer));
-    let are_most_empty = facts.discovery.completes_majority(size, is_empty)
-        || !has_sibling_with_data && siblings.completes_majority(size, is_empty);
-    let problem = match starting_peer {
-        Some(peer) if facts.waited < STARTING_PEER_TIMEOUT => {
-            format!("{} is starting with data", peer.name)
-        }
-        _ if facts.waited < START_SKEW && !are_most_empty => {
-            "most servers have not responded yet".to_owned()
-        }
-        _ => return None,
-    };
-    Some(wait(
-        Reason::PeerUnknown,
-        format!("waiting to find out whether a cluster exists: {problem}"),
-    ))
-}
-
-/// `Bootstrap`: bootstraps a cluster, unless another server may be in one. The `Data` rule also
-/// calls this function, for servers that were never in a cluster.
-fn bootstrap(facts: &StartFacts<'_>) -> Decision {
-    let Discovery {
-        peers, failures, ..
-    } = &facts.discovery;
-    let timeout = if facts.identity.namespace.is_some() {
-        UNRESPONSIVE_PEER_TIMEOUT
-    } else {
-        UNRESPONSIVE_PEER_TIMEOUT_WITHOUT_POD
-    };
-    if must_defer_to_first_pod(facts) {
-        // If a peer exists, start without `bootstrap_expect` and only join. If none appears in
-        // time, this may be the first Pod after all, since ordinals need not start at 0.
-        if !peers.is_empty() {
-            return Decision::Start(Rule::Bootstrap.start());
-        }
-        if facts.waited < timeout {
-            return wait(
-                Reason::PeerUnknown,
-                "waiting for the first server of this StatefulSet, since bootstrap_expect is 1, and \
-                 only one server may form the cluster",
-            );
-        }
-    }
-    let must_wait = match facts.expect {
-        Expect::Servers(_) => facts.waited < timeout,
-        // A server that only joins does not depend on its peers' state.
-        Expect::ToJoin => false,
-        Expect::Unknown => true,
-    };
-    let inconclusive_peer = peers
-        .iter()
-        .find(|peer| peer.status.is_unknown() || matches!(peer.status, PeerStatus::Foreign(_)))
-        .map(|peer| {
-            let problem = format!("{} {}", peer.name, peer.status);
-            (Reason::PeerUnknown, problem)
-        });
-    let discovery_failure = failures.first().cloned();
-    let uncertainty =
-        inconclusive_peer.or(discovery_failure.map(|failure| (Reason::DiscoveryFailed, failure)));
-    match uncertainty {
-        Some((reason, problem)) if must_wait => wait(
-            reason,
-            format!("waiting to find out whether a cluster exists: {problem}"),
-        ),
-        _ => Decision::Start(StartPlan {
-            bootstrap_expect: facts.expect.servers(),
-            ..Rule::Bootstrap.start()
-        }),
-    }
-}
-
-/// Whether `bootstrap_expect` is 1 although this Pod's ordinal implies more servers. Only the first
-/// Pod bootstraps then. If the replica count is known, [`bootstrap_expect`] handles this case.
-fn must_defer_to_first_pod(facts: &StartFacts<'_>) -> bool {
-    facts.expect == Expect::Servers(1)
-        && facts.discovery.replicas.is_none()
-        && facts.identity.stateful_set.is_some()
-        && Ordinal::of_pod(facts.pod_name).is_some_and(|pod| pod.number > 0)
 }
 
 pub fn wait(reason: Reason, message: impl Into<String>) -> Decision {

@@ -86,6 +86,7 @@ pub(super) async fn find(search: Search<'_>, own_ips: &BTreeSet<IpAddr>) -> Disc
         if *source == Source::StatefulSet {
             stateful_set_ips.extend(discovery.peers.iter().flat_map(Peer::all_addresses));
             merged.replicas = discovery.replicas;
+            merged.creates_pods_in_order = discovery.creates_pods_in_order;
         } else if are_outside_stateful_set(&discovery.peers, &stateful_set_ips) {
             merged.has_external_server = true;
         }
@@ -160,6 +161,8 @@ async fn siblings(search: Search<'_>) -> Result<Discovery, AnyError> {
             (first_ordinal, pod_api) = (start, &context.kube);
             discovery.replicas = Some(end - start);
             discovery.includes_self = true;
+            let policy = stateful_set.spec.and_then(|it| it.pod_management_policy);
+            discovery.creates_pods_in_order = policy.as_deref() == Some("OrderedReady");
         }
         Ok(None) => {}
         Err(error) => error_suffix = format!(" ({error})"),

@@ -1,22 +1,21 @@
 //! Gathers the inputs of the start decision from the volume, the cluster marker and the peers.
 //! Read-only.
 
-use super::node_id;
-use crate::lifecycle::cluster::claims::{self, deleted_claim};
+use super::advertise::Advertised;
+use super::{node_id, other_cluster};
+use crate::lifecycle::cluster::claims;
 use crate::lifecycle::cluster::record::read_volume;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::gossip;
-use crate::lifecycle::peers::{Search, service_by_api};
+use crate::lifecycle::peers::Search;
 use crate::settings::Config;
 use crate::volume::{self, StateFile};
 use convene_consul::config::source::Source;
 use convene_consul::raft_files::Leftovers;
 use convene_report::Failure;
-use convene_rules::cluster::marker::{Marker, MarkerStatus};
-use convene_rules::discovery::{Discovery, Peer, PeerStatus};
-use convene_rules::start::{
-    Expect, StartFacts, starts_regardless_of_peers, waits_for_peers_of_new_cluster,
-};
+use convene_rules::cluster::marker::MarkerStatus;
+use convene_rules::discovery::{Discovery, Peer};
+use convene_rules::start::{Expect, StartFacts, counts_siblings, starts_regardless_of_peers};
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -36,11 +35,11 @@ const POD_IP_TIMEOUT: Duration = Duration::from_secs(5);
 const POD_IP_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Reads the volume, queries the peers, and returns the input for [`convene_rules::start`].
-/// `own_ips` holds this server's addresses, and `start_time` is when discovery started.
+/// `start_time` is when discovery started.
 pub(super) async fn observe<'a>(
     context: &'a Context,
     mut marker: MarkerStatus,
-    own_ips: &BTreeSet<IpAddr>,
+    address: &Advertised,
     start_time: Instant,
 ) -> Result<StartFacts<'a>, Failure> {
     let mut volume = read_volume(&context.data)?;
@@ -58,6 +57,8 @@ pub(super) async fn observe<'a>(
         }
     }
     let config = &context.config;
+    let mut own_addresses = config.own_addresses();
+    own_addresses.extend(address.ip.iter().chain(&address.service_ips));
     let node_id_file = node_id::file(&context.data, &volume);
     let (stored_id, leftovers) = if volume.has_data {
         (volume.node_id.clone(), Ok(None))
@@ -69,7 +70,9 @@ pub(super) async fn observe<'a>(
         pod_name: config.pod_name(),
         node_name: config.node_name(),
         identity: config.identity(),
-        own_addresses: own_ips.clone(),
+        own_addresses,
+        has_own_service: address.has_stable_address && config.namespace().is_some(),
+        may_lack_config: config.may_be_incomplete(),
         expect: Expect::Unknown,
         user_expect: config.expect(),
         adopt_volume: config.adopt_volume(),
@@ -82,7 +85,8 @@ pub(super) async fn observe<'a>(
         state_file_error,
         peer_on_old_claim,
         marker,
-        deleted_claims: BTreeSet::new(),
+        other_cluster_record: other_cluster::read_record(&context.data),
+        stored_peers: Vec::new(),
         discovery: Discovery::default(),
         siblings: Discovery::default(),
         waited: Duration::ZERO,
@@ -98,11 +102,8 @@ pub(super) async fn observe<'a>(
         facts
             .own_addresses
             .extend(discovery.merge_recorded_addresses(&marker.addresses, facts.pod_name));
-        if marker.has_lost(facts.pod_name) {
-            facts.deleted_claims = find_other_losses(context, marker, &mut discovery).await;
-        }
     }
-    if facts.marker == MarkerStatus::Unused && !facts.volume.has_data {
+    if !facts.volume.has_data {
         add_node_names(context, &mut discovery).await;
     }
     let mut facts = StartFacts {
@@ -116,7 +117,7 @@ pub(super) async fn observe<'a>(
         waited: start_time.elapsed(),
         ..facts
     };
-    if waits_for_peers_of_new_cluster(&facts) {
+    if counts_siblings(&facts) {
         facts.siblings = find_siblings(context, &facts.own_addresses).await;
     }
     Ok(facts)
@@ -216,64 +217,4 @@ fn should_wait_for_pod_ips(config: &Config, discovery: &Discovery) -> bool {
     }
     let expected_servers = replicas.or(config.expect()).unwrap_or(1) as usize;
     1 + peers.len() < expected_servers || peers.iter().any(|peer| peer.address().is_none())
-}
-
-/// Finds the other empty servers whose data is permanently lost, and returns the UIDs of their
-/// deleted PVCs.
-///
-/// Each server records its own loss in the marker, but if this server waited for those records, it
-/// could miss the election and join 20 s later. So it checks the other servers' PVCs directly.
-/// Scaled-down voters have no Pod to record the loss, so they are marked as empty in `discovery`.
-async fn find_other_losses(
-    context: &Context,
-    marker: &Marker,
-    discovery: &mut Discovery,
-) -> BTreeSet<String> {
-    let mut deleted_pvc_uids = BTreeSet::new();
-    for server in marker
-        .latest_data
-        .keys()
-        .filter(|name| **name != context.config.pod_name())
-    {
-        let discovered_peer = discovery.peers.iter().find(|peer| peer.name == *server);
-        let may_be_lost = match discovered_peer {
-            Some(peer) => peer.status == PeerStatus::Empty,
-            // A missing Pod is conclusive only if the Kubernetes API responded.
-            None => discovery.replicas.is_some(),
-        };
-        if !may_be_lost {
-            continue;
-        }
-        let has_pod = discovered_peer.is_some();
-        let deleted_uid = deleted_claim(context, marker, server).await.ok().flatten();
-        if deleted_uid.is_none() && !marker.has_lost(server) {
-            continue;
-        }
-        if has_pod || mark_podless_server_empty(context, server, discovery).await {
-            deleted_pvc_uids.extend(deleted_uid);
-        }
-    }
-    deleted_pvc_uids
-}
-
-/// Marks a server without a Pod as empty, locating its Raft peer through its per-Pod Service.
-/// Returns false if there is no such peer, or if something responds at that address.
-async fn mark_podless_server_empty(
-    context: &Context,
-    server: &str,
-    discovery: &mut Discovery,
-) -> bool {
-    let service = service_by_api(&context.config, &context.kube, server).await;
-    let addresses = service.map(|service| service.addresses).unwrap_or_default();
-    let peer = discovery
-        .peers
-        .iter_mut()
-        .find(|peer| addresses.iter().any(|ip| peer.is_at(*ip)))
-        .filter(|peer| matches!(peer.status, PeerStatus::NotRunning(_)));
-    let Some(peer) = peer else {
-        return false;
-    };
-    server.clone_into(&mut peer.name);
-    peer.status = PeerStatus::Empty;
-    true
 }

@@ -2,7 +2,7 @@
 
 use crate::lifecycle::context::Context;
 use crate::settings::Container;
-use crate::volume::START_NOW;
+use crate::volume::{OTHER_CLUSTER, START_NOW};
 use convene_kubernetes::events::EventType;
 use convene_pod::{agent_container, init_container};
 use convene_report::log::LogRateLimiter;
@@ -105,39 +105,35 @@ impl<'a> WaitReporter<'a> {
         Some(container?.name.clone())
     }
 
-    /// Returns the instructions for forcing the start.
-    async fn start_now_help(&self) -> String {
+    /// Returns the command with which the operator runs `program` on a file of the volume.
+    async fn command_on_file(&self, program: &str, file: &str) -> String {
         let Context { config, data, .. } = self.context;
-        let path = data.path.join(START_NOW);
+        let path = data.path.join(file);
         let path = path.display();
         let container = self
             .container
             .get_or_init(|| self.container_name())
             .await
             .as_deref();
-        let command = match config.namespace() {
-            None => format!("touch {path}"),
-            // convene's image has no `touch`, so use a busybox debug container. It needs the
+        match config.namespace() {
+            None => format!("{program} {path}"),
+            // convene's image has no other programs, so use a busybox debug container. It needs the
             // `general` profile, because `restricted` would refuse to run busybox in a Pod without
             // `runAsUser`.
             Some(namespace) if config.container() == Container::Init => format!(
                 "kubectl debug --namespace={namespace} {} --profile=general --image=busybox \
-                 --target={} -- touch /proc/1/root{path}",
+                 --target={} -- {program} /proc/1/root{path}",
                 config.pod_name(),
                 container.unwrap_or("INIT_CONTAINER")
             ),
             Some(namespace) => format!(
-                "kubectl exec --namespace={namespace} {}{} -- touch {path}",
+                "kubectl exec --namespace={namespace} {}{} -- {program} {path}",
                 config.pod_name(),
                 container
                     .map(|name| format!(" -c {name}"))
                     .unwrap_or_default()
             ),
-        };
-        format!(
-            ". To end this wait and start the agent now, which can lose writes but forms no new \
-             cluster (see docs/runbook.md#a-pod-waits), run: {command}"
-        )
+        }
     }
 
     /// Returns a hint about service meshes if an init container has a network error, and otherwise
@@ -171,7 +167,18 @@ impl<'a> WaitReporter<'a> {
             message += &format!(". {repair}");
         }
         if last_resorts.start_now {
-            message += &self.start_now_help().await;
+            message += &format!(
+                ". To end this wait and start the agent now, which can lose writes but forms no \
+                 new cluster (see docs/runbook.md#a-pod-waits), run: {}",
+                self.command_on_file("touch", START_NOW).await
+            );
+        }
+        if reason == Reason::VolumeOfAnotherCluster {
+            message += &format!(
+                ". To start with this volume's data, first remove the other cluster's servers, \
+                 and then run: {}",
+                self.command_on_file("rm", OTHER_CLUSTER).await
+            );
         }
         let now = Instant::now();
         if self.reason != Some(reason) {

@@ -36,11 +36,13 @@ fn restarted_survivor_is_elected_instead_of_recovered() {
     start(first, &consul);
     first.until_logged("RecoveryWouldCrash");
     fs::remove_file(first.data.join("raft/peers.json")).unwrap();
-    for server in others {
+    for server in others.iter_mut() {
         server.wipe();
         kubernetes.create_pvc(&server.name, &server.data);
         start(server, &consul);
     }
+    others[0].until_logged("NoLeader");
+    fs::write(others[0].data.join("convene/start-now"), "").unwrap();
     until_voters(first, 3);
     servers.iter().for_each(|server| server.assert_has(&state));
 }

@@ -11,64 +11,11 @@ use support::deadline::BoundedOutput;
 use support::fake_agent::SINGLE_SERVER;
 use support::http::request;
 use support::local_cluster::{
-    NO_DEAD_SERVER_CLEANUP, create_certificates, form_three_servers, start, start_with,
-    three_servers, until_all_ready, until_probe, until_ready, until_ready_again, until_voters,
+    NO_DEAD_SERVER_CLEANUP, create_certificates, start, start_with, three_servers, until_all_ready,
+    until_probe, until_ready, until_ready_again, until_voters,
 };
 use support::server::{LocalServer, new_ip};
 use support::stateful_set::{api, stop_all};
-
-/// The reasons that an empty server can log while it waits, if there is no cluster marker.
-const WAIT_REASONS: [&str; 5] = [
-    "PeerUnknown",
-    "DiscoveryFailed",
-    "NoLeader",
-    "LeadersDiffer",
-    "PredecessorListed",
-];
-
-#[test]
-#[ignore = "needs consul"]
-fn two_empty_servers_vote_for_the_one_with_data() {
-    let consul = consul_binary();
-    let (mut servers, options) = form_three_servers(&consul);
-    let [last, lost @ ..] = &mut servers;
-    let state = last.store_whole_state();
-    let id = |server: &LocalServer| fs::read(server.data.join("node-id")).unwrap();
-    let before: Vec<_> = lost.iter().map(id).collect();
-    lost.iter_mut().for_each(LocalServer::kill);
-    for server in lost.iter_mut() {
-        server.wipe();
-        start(server, &consul, &options);
-    }
-    for server in lost.iter() {
-        until_ready_again(server);
-    }
-    until_voters(last, 3);
-    last.assert_has(&state);
-    lost.iter().for_each(|server| server.assert_has(&state));
-    // A server with a new ID is rejected for a minute while its old Raft peer is still listed.
-    // convene removes that peer, or waits until Consul has removed it.
-    for (server, before) in lost.iter().zip(&before) {
-        let predecessor_logs =
-            ["PredecessorRemoved", "PredecessorListed"].map(|reason| server.count(reason));
-        assert!(id(server) == *before || predecessor_logs != [0, 0]);
-    }
-    // On its second start, each server must have detected that the other is empty too. Otherwise it
-    // would have waited for a minute.
-    for server in lost {
-        let log = server.log();
-        let second = log.iter().position(|line| line["reason"] == "Ready");
-        let log = &log[second.unwrap()..];
-        let decided = log.iter().position(|line| line["rule"].is_string());
-        let waits = log[..decided.unwrap()].iter().filter(|line| {
-            let reason = line["reason"].as_str().unwrap_or_default();
-            line["level"] == "WARN" && WAIT_REASONS.contains(&reason)
-        });
-        for line in waits {
-            assert!(line["waited_s"].as_u64().unwrap() < 40, "{log:?}");
-        }
-    }
-}
 
 #[test]
 #[ignore = "needs consul"]

@@ -152,18 +152,17 @@ impl Outage {
         let index = Backup::newest(newest).meta["Index"].to_string();
         assert_ne!(newest.count_mentioning("RaftLogMissing", &index), 0);
         write_file(newest, "convene/start-now", "");
+        self.servers[1].until_logged("NoLeader");
+        write_file(&self.servers[1], "convene/start-now", "");
         until_all_ready(&self.servers);
         for server in &self.servers {
             server.until_key("newest");
         }
-        // One vote elects the forced server. The third server may then find a leader before it has
-        // voted, and joins under a new ID.
-        let has_joined = |server| rules(server).last().unwrap() == "Join";
-        assert!(self.servers.iter().filter(|it| has_joined(it)).count() <= 1);
-        assert_eq!(node_id(newest), ids[2]);
-        for (server, id) in self.servers.iter().zip(ids) {
-            assert_eq!(node_id(server) != id, has_joined(server), "{}", server.name);
-        }
+        // One vote elects the first forced server, and the third server joins under a new ID.
+        let last_rules = self.servers.each_ref().map(|it| rules(it).pop().unwrap());
+        assert_eq!(last_rules, ["Join", "StartNow", "StartNow"]);
+        let has_kept_id = [0, 1, 2].map(|at| node_id(&self.servers[at]) == ids[at]);
+        assert_eq!(has_kept_id, [false, true, true]);
         let archives = self.servers.each_ref().map(|it| it.count("DataArchived"));
         assert_eq!(archives, [1, 1, 0]);
     }
@@ -195,11 +194,7 @@ impl Outage {
             .map(|it| it.ip.to_string())
             .join(",");
         write_file(&self.servers[2], "convene/start-now", "");
-        // The others now start empty, to vote for it. `recover` refuses while one of them accepts
-        // connections but does not respond yet.
-        for server in &self.servers {
-            server.until_no_leader();
-        }
+        self.servers[2].until_no_leader();
         let newest = &mut self.servers[2];
         assert_eq!(
             recover(newest, &["--yes", &format!("--lost={lost}")]),

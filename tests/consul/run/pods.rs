@@ -9,7 +9,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use support::command::consul_binary;
 use support::http::request;
-use support::local_cluster::{NO_DEAD_SERVER_CLEANUP, until_all_ready, until_ready, until_voters};
+use support::local_cluster::{
+    NO_DEAD_SERVER_CLEANUP, put_on_all, until_all_ready, until_ready, until_voters,
+};
 use support::server::{LocalServer, new_ip};
 use support::subcommands::init;
 
@@ -171,24 +173,26 @@ fn empty_server_does_not_vote_after_a_timeout() {
 
 #[test]
 #[ignore = "needs consul"]
-fn lost_majority_at_new_addresses_votes_for_the_survivor_and_reports_it() {
+fn empty_half_at_new_addresses_votes_for_the_other_half() {
     let consul = consul_binary();
-    // The second empty server must recognize the first one, whose agent may already be running.
     let mut pods = Pods::formed(consul, 4, &[NO_DEAD_SERVER_CLEANUP]);
-    pods.servers[0].put("kept", "value");
-    pods.kill_and_move(&[1, 2, 3].map(|number| (number, new_ip())));
-    pods.servers[1..].iter().for_each(LocalServer::wipe);
-    pods.start(1);
+    put_on_all(&pods.servers, "kept", "value");
+    // With an idle leader among the survivors, both logs end at the same entry.
+    make_leader(&pods.servers[0]);
+    pods.kill_and_move(&[2, 3].map(|number| (number, new_ip())));
+    pods.servers[2..].iter().for_each(LocalServer::wipe);
+    pods.servers[0].until_no_leader();
     pods.start(2);
-    pods.servers[1].until_logged("NoLeader");
-    assert_eq!(rules(&pods.servers[1]), ["Bootstrap"]);
+    pods.servers[2].until_logged("NoLeader");
+    assert_eq!(rules(&pods.servers[2]), ["Bootstrap"]);
     pods.start(3);
     pods.until_healthy(&["kept"]);
-    for server in &pods.servers {
-        let has_voted = rules(server).contains(&json!("Vote"));
-        assert_eq!(server.count("DataLost"), usize::from(has_voted));
-    }
-    assert!(pods.servers.iter().any(|it| it.count("DataLost") == 1));
+    assert!(
+        pods.servers
+            .iter()
+            .any(|it| rules(it).contains(&json!("Vote")))
+    );
+    assert!(pods.servers.iter().all(|it| it.count("DataLost") == 0));
 }
 
 /// Simulates `kubectl delete -f`, deleting the PVC of server 0, and `kubectl apply -f`.

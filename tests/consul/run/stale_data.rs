@@ -50,70 +50,10 @@ fn until_only_key(server: &LocalServer, key: &str) {
 }
 
 /// Kills a server and replaces its PVC with an empty one.
-fn lose_volume(kubernetes: &Kubernetes, server: &mut LocalServer) {
+pub(super) fn lose_volume(kubernetes: &Kubernetes, server: &mut LocalServer) {
     server.kill();
     server.wipe();
     kubernetes.create_pvc(&server.name, &server.data);
-}
-
-#[test]
-#[ignore = "needs consul"]
-fn empty_servers_vote_for_the_only_one_that_kept_its_data() {
-    let consul = consul_binary();
-    let (kubernetes, [mut first, mut second, mut last]) = formed(&consul, GRACE_PERIOD);
-    let state = first.store_whole_state();
-    first.put("kept", "x");
-    let assert_all_are_voters = |servers: [&LocalServer; 3]| {
-        for server in servers {
-            // Only then does the cluster marker record that this server has data.
-            server.until_logged("Ready");
-            until_voters(server, 3);
-            until_only_key(server, "kept");
-            server.assert_has(&state);
-        }
-    };
-    // The first server keeps running.
-    for server in [&mut second, &mut last] {
-        lose_volume(&kubernetes, server);
-    }
-    for server in [&mut second, &mut last] {
-        start(server, &consul);
-    }
-    assert_all_are_voters([&first, &second, &last]);
-    assert!(kubernetes.events().contains(&"DataLost".to_owned()));
-
-    // All servers stop, and the second server's agent fails on its first start.
-    first.kill();
-    [&mut second, &mut last]
-        .into_iter()
-        .for_each(|server| lose_volume(&kubernetes, server));
-    let fails = ["sh", "-c", "exit 7", "sh"].map(str::to_owned).to_vec();
-    let command = [fails, second.consul(&consul, &["-server"])].concat();
-    second.run(&[], &command);
-    start(&mut last, &consul);
-    start(&mut first, &consul);
-    assert_eq!(second.wait_for_exit(), 7);
-    start(&mut second, &consul);
-    assert_all_are_voters([&first, &second, &last]);
-
-    // The last server is scaled down, and never comes back.
-    [&mut first, &mut last]
-        .into_iter()
-        .for_each(LocalServer::kill);
-    lose_volume(&kubernetes, &mut second);
-    scale(&kubernetes, 2);
-    kubernetes.delete("pods/consul-server-2");
-    for server in [&mut first, &mut second] {
-        start(server, &consul);
-    }
-    second.until_logged("NoLeader");
-    assert!(
-        first.leader().is_none(),
-        "the data of the last server can return"
-    );
-    kubernetes.delete("persistentvolumeclaims/data-consul-server-2");
-    until_voters(&first, 2);
-    until_only_key(&second, "kept");
 }
 
 #[test]
@@ -131,6 +71,7 @@ fn start_now_restores_the_node_id_of_an_empty_server() {
     fs::write(second.data.join("convene/start-now"), "").unwrap();
     until_ready_again(&second);
     assert_eq!(fs::read(second.data.join("node-id")).unwrap(), id);
+    assert!(kubernetes.events().contains(&"DataLost".to_owned()));
     second.assert_has(&state);
 }
 

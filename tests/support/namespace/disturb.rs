@@ -87,6 +87,17 @@ impl TestNamespace {
         });
     }
 
+    /// Creates `start-now` for an empty server, once it has found a cluster without a leader.
+    pub fn force_vote(&self, pod: &str) {
+        self.wait_for("a wait for a leader", || {
+            let last_line = self.try_kubectl(&["logs", "--tail=1", pod]);
+            last_line
+                .is_ok_and(|line| line.contains("reason=NoLeader") && line.contains("have no data"))
+        });
+        self.exec(pod, "touch /consul/data/convene/start-now")
+            .unwrap();
+    }
+
     /// Requests the eviction of a server, as a drain does.
     ///
     /// # Errors

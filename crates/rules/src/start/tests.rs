@@ -3,15 +3,18 @@
 mod commit;
 mod lost_node_id;
 mod missing_log;
+mod other_cluster;
+mod own_service;
 mod promotion;
 mod read_limit;
 mod state_file;
+mod vote;
 mod without_marker;
 
 use super::*;
 use crate::cluster::marker::Marker;
 use crate::cluster::marker::tests::marker_of_three;
-use crate::discovery::{Peer, PeerView};
+use crate::discovery::{Peer, PeerStatus, PeerView};
 use crate::volume::PendingRecovery;
 use convene_consul::RaftServer;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -133,7 +136,13 @@ struct StartScenario {
     has_peers_json: bool,
     adopt_volume: Option<AdoptVolume>,
     forces_bootstrap: bool,
-    deleted_claims: BTreeSet<String>,
+    other_cluster_record: Option<&'static str>,
+    stored_peers: Vec<RaftPeer>,
+    has_own_service: bool,
+    may_lack_config: bool,
+    replicas: Option<u32>,
+    creates_pods_in_order: bool,
+    includes_self: bool,
     state_file_error: Option<&'static str>,
     marker: MarkerStatus,
     expect: Expect,
@@ -160,7 +169,13 @@ impl Default for StartScenario {
             adopt_volume: None,
             forces_bootstrap: false,
             state_file_error: None,
-            deleted_claims: BTreeSet::new(),
+            other_cluster_record: None,
+            stored_peers: Vec::new(),
+            has_own_service: false,
+            may_lack_config: false,
+            replicas: None,
+            creates_pods_in_order: false,
+            includes_self: true,
             marker: unformed_marker(),
             expect: Expect::Servers(3),
             user_expect: None,
@@ -195,6 +210,9 @@ impl StartScenario {
         let discovery = Discovery {
             peers: self.peers,
             failures: self.failures,
+            replicas: self.replicas,
+            creates_pods_in_order: self.creates_pods_in_order,
+            includes_self: self.includes_self,
             ..Discovery::default()
         };
         function(&StartFacts {
@@ -214,7 +232,10 @@ impl StartScenario {
             node_id_file: self.node_id_file,
             node_id_setting: self.node_id_setting,
             overridden_node_id: None,
-            deleted_claims: self.deleted_claims,
+            other_cluster_record: self.other_cluster_record.map(str::to_owned),
+            stored_peers: self.stored_peers,
+            has_own_service: self.has_own_service,
+            may_lack_config: self.may_lack_config,
             volume: VolumeRecord {
                 has_data: self.has_data,
                 state: self.state.clone(),
@@ -846,117 +867,6 @@ fn unresponsive_peers_delay_bootstrap_until_a_timeout() {
 }
 
 #[test]
-fn empty_servers_vote_only_if_no_data_can_return() {
-    let scenario_with = |change: fn(&mut Marker), peers: Vec<Peer>| {
-        let mut marker = Marker {
-            formed: true,
-            node_ids: [("consul-server-0".to_owned(), "id".to_owned())].into(),
-            ..Marker::default()
-        };
-        marker.record_loss(THIS_SERVER);
-        marker.record_loss("consul-server-1");
-        change(&mut marker);
-        StartScenario {
-            marker: MarkerStatus::Present(marker),
-            peers,
-            ..StartScenario::default()
-        }
-    };
-    let claim = OwnerReference {
-        name: "data".to_owned(),
-        uid: "1".to_owned(),
-        ..OwnerReference::default()
-    };
-    let peers_with_status = |status| vec![in_cluster(0, None, &[0, 1, 2]), peer(1, status)];
-    let running_status = || in_cluster(1, None, &[0, 1, 2]).status;
-    scenario_with(|_| (), peers_with_status(PeerStatus::Empty)).starts(Rule::Vote, None);
-    // Server 1's agent was started manually, so that server's data may still come back.
-    scenario_with(|_| (), peers_with_status(PeerStatus::Uninitialized)).waits(Reason::NoLeader);
-    // Server 1 has already started under the `Vote` rule, and may have replicated the data since.
-    let marker = MarkerStatus::Present({
-        let mut marker = scenario_with(|_| (), Vec::new())
-            .marker
-            .marker()
-            .unwrap()
-            .clone();
-        marker.record_vote("consul-server-1", Some(&claim));
-        marker
-    });
-    let after_server_1_voted = |status| StartScenario {
-        marker: marker.clone(),
-        peers: peers_with_status(status),
-        ..StartScenario::default()
-    };
-    after_server_1_voted(running_status()).starts(Rule::Vote, None);
-    after_server_1_voted(PeerStatus::Uninitialized).starts(Rule::Vote, None);
-    after_server_1_voted(PeerStatus::NotRunning("starts".to_owned())).starts(Rule::Vote, None);
-    // Server 1 may have been elected since, on the other side of a partition.
-    after_server_1_voted(PeerStatus::Unknown("timed out".to_owned())).waits(Reason::NoLeader);
-    // Server 0 lost its data too, before server 1 became ready.
-    let mut later_marker = marker.marker().unwrap().clone();
-    later_marker.record_loss("consul-server-0");
-    later_marker
-        .node_ids
-        .insert("consul-server-1".to_owned(), "new".to_owned());
-    StartScenario {
-        marker: MarkerStatus::Present(later_marker),
-        peers: vec![peer(0, PeerStatus::Empty), peer(1, running_status())],
-        ..StartScenario::default()
-    }
-    .starts(Rule::Vote, None);
-    // Server 1 was interrupted before its agent started, and reports an empty volume again.
-    after_server_1_voted(PeerStatus::Empty).waits(Reason::NoLeader);
-    // If the marker does not record a server's data as lost, the only proof of the loss is that the
-    // PVC with that server's latest data was deleted.
-    let with_deleted_claim = |uid: &str| StartScenario {
-        deleted_claims: [uid.to_owned()].into(),
-        ..after_server_1_voted(PeerStatus::Empty)
-    };
-    with_deleted_claim(&claim.uid).starts(Rule::Vote, None);
-    with_deleted_claim("an earlier claim").waits(Reason::NoLeader);
-
-    // Server 1 has data, or may have data.
-    scenario_with(|_| (), peers_with_status(running_status())).waits(Reason::NoLeader);
-    scenario_with(
-        |_| (),
-        peers_with_status(PeerStatus::NotRunning("is away".to_owned())),
-    )
-    .waits(Reason::NoLeader);
-    // The marker does not record that the data of one of the empty servers is lost.
-    for unrecorded_server in [THIS_SERVER, "consul-server-1"] {
-        let forget_loss: fn(&mut Marker) = match unrecorded_server {
-            THIS_SERVER => |marker| _ = marker.latest_data.remove(THIS_SERVER),
-            _ => |marker| _ = marker.latest_data.remove("consul-server-1"),
-        };
-        scenario_with(forget_loss, peers_with_status(PeerStatus::Empty)).waits(Reason::NoLeader);
-    }
-    // Server 0 has removed this server, but an election could still roll that back.
-    let without_this_server = vec![in_cluster(0, None, &[0, 1]), peer(1, PeerStatus::Empty)];
-    scenario_with(|_| (), without_this_server).waits(Reason::NoLeader);
-    // The server with data belongs to another StatefulSet.
-    scenario_with(
-        |marker| marker.node_ids.clear(),
-        peers_with_status(PeerStatus::Empty),
-    )
-    .waits(Reason::NoLeader);
-    // Another server was added while the one with data was down.
-    let add_server_3 = |marker: &mut Marker| {
-        let claim = OwnerReference {
-            name: "data-consul-server-3".to_owned(),
-            ..OwnerReference::default()
-        };
-        marker.record_data("consul-server-3", Some("3"), Some(&claim));
-    };
-    scenario_with(add_server_3, peers_with_status(PeerStatus::Empty)).waits(Reason::NoLeader);
-    // A server that was scaled down and removed has no data that could return.
-    let remove_server_3 = |marker: &mut Marker| {
-        marker.owners = marker_of_three().owners[..1].to_vec();
-        marker.record_removal("consul-server-3");
-    };
-    scenario_with(remove_server_3, peers_with_status(PeerStatus::Empty)).starts(Rule::Vote, None);
-}
-
-#[test]
 fn outside_of_kubernetes_a_server_may_get_a_new_name() {
     let renamed = PersistedState {
         node_name: Some("consul-server-1".to_owned()),
@@ -1364,4 +1274,15 @@ fn undiscovered_pods_end_the_wait_only_if_most_are_empty_and_none_has_data() {
         ..with_siblings([empty(), podless_peer(1)])
     }
     .waits(Reason::PeerUnknown);
+}
+
+#[test]
+fn siblings_are_not_counted_if_discovery_names_other_servers() {
+    for includes_self in [true, false] {
+        let scenario = StartScenario {
+            includes_self,
+            ..StartScenario::default()
+        };
+        assert_eq!(scenario.with_facts(counts_siblings), includes_self);
+    }
 }

@@ -1,44 +1,55 @@
-//! The `Vote` rule: an empty server takes a voter's place automatically, without a forced start. It
-//! applies when too few servers have kept their data to elect a leader and no other data can come
-//! back. Writes that existed only on the lost servers are lost.
+//! The `Vote` rule: an empty server takes its predecessor's vote automatically, without a forced
+//! start. It applies when the voters with data are too few to elect a leader, and the empty voters
+//! are fewer than a quorum too, as with one lost disk of two. Every acknowledged write is on a
+//! quorum, so a server with data then still has it.
+//!
+//! If the empty voters are a quorum, they may have held the only copies of a write, and their
+//! volumes may just not be mounted. Only the operator can accept that loss.
 
 use super::{Decision, Rule, StartFacts, recovery_advice, wait};
 use crate::cluster::marker::{Marker, MarkerStatus, is_claim_of};
 use crate::discovery::{Discovery, Peer, PeerStatus, PeerView};
+use convene_consul::quorum::is_majority;
 use convene_report::Reason;
 use std::net::SocketAddr;
 
-/// Starts as a voter if that is safe, and otherwise waits for a leader.
+/// Starts as a voter if that loses no write, and otherwise waits for a leader.
 pub(super) fn vote(facts: &StartFacts<'_>) -> Decision {
-    let mut views = facts.discovery.peers_with_cluster();
-    let limited_peer = views.find(|(_, view)| view.refuses_reads);
-    let safety_check = match &facts.marker {
-        _ if let Some((peer, _)) = limited_peer => Err(format!(
-            "{} still refuses the reads that identify its voters",
-            peer.name
-        )),
-        MarkerStatus::Present(marker) => check_by_marker(facts, marker),
-        MarkerStatus::Unused => check_by_responses(facts),
-        MarkerStatus::Unreadable(_) => Err("the cluster marker cannot be read".to_owned()),
-    };
-    let Err(why) = safety_check else {
+    let Err(why) = check(facts) else {
         return Decision::Start(Rule::Vote.start());
     };
     wait(
         Reason::NoLeader,
         format!(
             "waiting for a leader, which is normal while servers start: a cluster exists, but no \
-             leader responds, and {why}. If this lasts for minutes, bring the missing servers \
-             back, or {}",
+             leader responds, and {why}. If this lasts for minutes, bring the missing servers or \
+             volumes back, or {}",
             recovery_advice(facts)
         ),
     )
 }
 
+/// Fails with the reason why this server must not vote.
+fn check(facts: &StartFacts<'_>) -> Result<(), String> {
+    let mut views = facts.discovery.peers_with_cluster();
+    if let Some((peer, _)) = views.find(|(_, view)| view.refuses_reads) {
+        return Err(format!(
+            "{} still refuses the reads that identify its voters",
+            peer.name
+        ));
+    }
+    let empty_peers = check_by_responses(facts)?;
+    match &facts.marker {
+        MarkerStatus::Present(marker) => check_losses(facts, marker, &empty_peers),
+        MarkerStatus::Unused => Ok(()),
+        MarkerStatus::Unreadable(_) => Err("the cluster marker cannot be read".to_owned()),
+    }
+}
+
 /// Whether this server and the responding voters, with or without data, form a majority.
 pub(super) fn completes_majority(facts: &StartFacts<'_>) -> bool {
     facts.discovery.peers_with_cluster().any(|(_, view)| {
-        let voters = voters(view);
+        let voters = listed_peers(view, view.possible_voters().iter());
         facts.discovery.completes_majority(voters.len(), |peer| {
             (peer.is_running() || peer.status == PeerStatus::Empty)
                 && voters.iter().any(|voter| voter.matches(peer))
@@ -46,105 +57,36 @@ pub(super) fn completes_majority(facts: &StartFacts<'_>) -> bool {
     })
 }
 
-/// Returns the running servers that have data. Servers that started empty in order to vote are
-/// included only if there are no others.
-pub fn servers_with_data<'a>(
-    marker: &Marker,
-    discovery: &'a Discovery,
-) -> Vec<(&'a Peer, &'a PeerView)> {
-    let (started_empty, others): (Vec<_>, Vec<_>) = discovery
-        .peers_with_cluster()
-        .partition(|(peer, _)| marker.started_to_vote(&peer.name));
-    if others.is_empty() {
-        started_empty
-    } else {
-        others
-    }
-}
-
-/// Checks, using the marker, that it is safe to vote for the only server with data (the
-/// *survivor*). The error describes the condition that failed:
+/// Fails unless the marker records that the data of this server and of `empty_peers` is permanently
+/// lost. The same applies to every other server in the marker that is not running with data,
+/// because it may have joined while the servers with data were down.
 ///
-/// 1. Every voter responds, since an unreachable one may have data on another volume. `observation`
-///    treats a scaled-down voter without a Pod as empty.
-/// 2. Only one server has data. With several, the empty servers could elect the one with the older
-///    log. Servers that already started under this rule are ignored.
-/// 3. The marker records the data of every other server as permanently lost. That includes
-///    non-voters, because the server with data may have a stale voter list.
-///
-/// Servers of another StatefulSet are tracked in another marker, so they never meet condition 3.
-fn check_by_marker(facts: &StartFacts<'_>, marker: &Marker) -> Result<(), String> {
-    let peers_with_data = servers_with_data(marker, &facts.discovery);
-    let [(survivor, view)] = peers_with_data[..] else {
-        let names: Vec<&str> = peers_with_data
-            .iter()
-            .map(|(peer, _)| peer.name.as_str())
-            .collect();
-        return Err(format!("{} have data", names.join(" and ")));
-    };
-    if !marker.node_ids.contains_key(&survivor.name) {
-        return Err(format!("{} is not in the cluster marker", survivor.name));
-    }
-    let voters = view.possible_voters();
-    if !voters.iter().any(|voter| facts.is_own_address(voter)) {
-        return Err(format!(
-            "{} does not list this server as a voter",
-            survivor.name
-        ));
-    }
-    for voter in voters.iter().filter(|voter| !survivor.is_at(voter.ip())) {
-        if facts.is_own_address(voter) {
-            check_loss(facts, marker, facts.pod_name)?;
-        } else {
-            check_other_voter(facts, marker, voter)?;
-        }
-    }
-    // Extend condition 3 to non-voters: check every other server whose PVC owns the marker.
-    for server in marker.node_ids.keys() {
-        let has_claim = marker.owners.iter().any(|owner| is_claim_of(owner, server));
-        if *server != survivor.name && has_claim && !marker.started_to_vote(server) {
-            check_loss(facts, marker, server)?;
-        }
-    }
-    Ok(())
-}
-
-/// Fails if another voter may have data.
-fn check_other_voter(
+/// Servers of another StatefulSet are tracked in another marker, so their data never counts as lost.
+fn check_losses(
     facts: &StartFacts<'_>,
     marker: &Marker,
-    voter: &SocketAddr,
+    empty_peers: &[&Peer],
 ) -> Result<(), String> {
-    let Some(peer) = facts
-        .discovery
-        .peers
-        .iter()
-        .find(|peer| peer.is_at(voter.ip()))
-    else {
-        return Err(format!("{voter} is unknown"));
-    };
-    // A server that already started empty under this rule has no data of its own. Its agent may be
-    // running, or may be just about to listen.
-    let may_be_running = peer.status != PeerStatus::Empty && !peer.status.is_unknown();
-    if marker.started_to_vote(&peer.name) && may_be_running {
-        return Ok(());
-    }
-    match peer.status {
-        PeerStatus::Empty => check_loss(facts, marker, &peer.name),
-        _ => Err(format!("{} {}", peer.name, peer.status)),
-    }
+    let absent_servers = marker.node_ids.keys().filter(|server| {
+        let mut running = facts.discovery.peers_with_cluster();
+        marker.owners.iter().any(|owner| is_claim_of(owner, server))
+            && !running.any(|(peer, _)| peer.name == **server)
+    });
+    let others = empty_peers.iter().map(|it| &it.name).chain(absent_servers);
+    [facts.pod_name]
+        .into_iter()
+        .chain(others.map(String::as_str))
+        .try_for_each(|server| check_loss(marker, server))
 }
 
-/// Fails unless an empty server's data is permanently lost.
-fn check_loss(facts: &StartFacts<'_>, marker: &Marker, server: &str) -> Result<(), String> {
+fn check_loss(marker: &Marker, server: &str) -> Result<(), String> {
     if marker.has_lost(server) {
         return Ok(());
     }
     Err(match marker.claim_of(server) {
-        Some(claim) if facts.deleted_claims.contains(&claim.uid) => return Ok(()),
         Some(claim) => {
             let name = &claim.name;
-            format!("the data of {server} can return: PersistentVolumeClaim {name} still exists")
+            format!("the data of {server} can return with PersistentVolumeClaim {name}")
         }
         None => format!(
             "the cluster marker does not record which PersistentVolumeClaim had the data of \
@@ -153,16 +95,18 @@ fn check_loss(facts: &StartFacts<'_>, marker: &Marker, server: &str) -> Result<(
     })
 }
 
-/// Checks that it is safe to vote without a marker, when the peers' responses are the only evidence
-/// of data loss. The error describes the condition that failed:
+/// Checks the peers' responses, and returns the other voters that are empty. The error describes the
+/// condition that failed:
 ///
 /// 1. All servers with data have the same Raft peers, so a server that is unaware of its removal
 ///    cannot be elected.
 /// 2. This server is a voter, and every other voter responds.
-/// 3. Some voters have data, but too few to elect a leader.
-/// 4. Their logs end at the same position. Otherwise the empty servers could elect the server with
-///    the older log.
-fn check_by_responses(facts: &StartFacts<'_>) -> Result<(), String> {
+/// 3. The empty voters are fewer than a quorum, and so are those with data.
+/// 4. The logs of the voters with data end at the same position. Otherwise the empty servers could
+///    elect the server with the older log.
+/// 5. Every non-voter responds with a log that is no newer. Otherwise it may have been promoted
+///    since, and have writes that those voters lack.
+fn check_by_responses<'a>(facts: &'a StartFacts<'_>) -> Result<Vec<&'a Peer>, String> {
     let views = || facts.discovery.peers_with_cluster().map(|(_, view)| view);
     // Prefer a view that includes the voter list, which ACLs may hide.
     let Some(view) = views().max_by_key(|view| view.servers.is_some()) else {
@@ -171,7 +115,8 @@ fn check_by_responses(facts: &StartFacts<'_>) -> Result<(), String> {
     if views().any(|other| other.raft_peers != view.raft_peers) {
         return Err("the servers with data have different Raft peers".to_owned());
     }
-    let mut voters = voters(view);
+    let voter_addresses = view.possible_voters();
+    let mut voters = listed_peers(view, voter_addresses.iter());
     clear_obsolete_names(&mut voters, facts);
     let own_index = voters
         .iter()
@@ -182,52 +127,83 @@ fn check_by_responses(facts: &StartFacts<'_>) -> Result<(), String> {
         })
         .ok_or("no voter is known to have this server's name or address")?;
     voters.remove(own_index);
-    let responding_peers = match_voters_to_peers(&voters, &facts.discovery)?;
-    let views_with_data: Vec<&PeerView> = responding_peers
-        .into_iter()
-        .filter_map(Peer::view)
-        .collect();
-    match views_with_data[..] {
-        [] => Err("no voter has data".to_owned()),
-        _ if view.are_enough_to_elect(&views_with_data) && view.servers.is_none() => Err(
-            "enough Raft peers have data to elect a leader if all of them are voters, but convene \
-             cannot read their voter status. With ACLs, that needs a token"
-                .to_owned(),
-        ),
-        _ if view.are_enough_to_elect(&views_with_data) => {
-            Err("enough voters have data to elect a leader".to_owned())
-        }
-        [first, ref others @ ..]
-            if others
-                .iter()
-                .all(|other| have_same_last_entry(first, other)) =>
-        {
-            Ok(())
-        }
-        _ => Err("the voters with data are not known to have the same last log entry".to_owned()),
+    let (peers_with_data, empty_peers): (Vec<_>, Vec<_>) =
+        match_to_responding_peers(&voters, &facts.discovery)?
+            .into_iter()
+            .partition(|peer| has_own_data(facts, peer));
+    let empty_count = 1 + empty_peers.len();
+    if is_majority(empty_count, voter_addresses.len()) {
+        return Err(format!(
+            "{empty_count} of {} voters have no data, so the others may lack acknowledged writes",
+            voter_addresses.len()
+        ));
     }
+    if empty_count > 1 && view.servers.is_none() {
+        return Err(format!(
+            "the {empty_count} empty servers may be a quorum, because convene cannot read which Raft \
+             peers are voters"
+        ));
+    }
+    let views_with_data: Vec<_> = peers_with_data.into_iter().filter_map(Peer::view).collect();
+    if view.are_enough_to_elect(&views_with_data) {
+        return Err(match view.servers {
+            Some(_) => "enough voters have data to elect a leader",
+            None => {
+                "enough Raft peers have data to elect a leader if all of them are voters, but \
+                 convene cannot read their voter status. With ACLs, that needs a token"
+            }
+        }
+        .to_owned());
+    }
+    let survivor = match views_with_data[..] {
+        [first, ref others @ ..] if others.iter().all(|it| have_same_last_entry(first, it)) => {
+            first
+        }
+        _ => {
+            return Err(
+                "the voters with data are not known to have the same last log entry".into(),
+            );
+        }
+    };
+    let non_voters = listed_peers(view, view.raft_peers.difference(&voter_addresses));
+    for peer in match_to_responding_peers(&non_voters, &facts.discovery)? {
+        let last_log = peer.view().and_then(|view| view.last_log);
+        if last_log.is_none() || last_log > survivor.last_log {
+            return Err(format!("{} may have become a voter", peer.name));
+        }
+    }
+    Ok(empty_peers)
+}
+
+/// Whether a peer has data, other than the part of a log that it may have received since it started
+/// empty in order to vote.
+fn has_own_data(facts: &StartFacts<'_>, peer: &Peer) -> bool {
+    let marker = facts.marker.marker();
+    peer.view().is_some() && !marker.is_some_and(|marker| marker.started_to_vote(&peer.name))
 }
 
 fn have_same_last_entry(one: &PeerView, other: &PeerView) -> bool {
     one.last_log.is_some() && one.last_log == other.last_log
 }
 
-/// A Raft peer that is, or may be, a voter.
-struct PossibleVoter<'a> {
+/// A Raft peer, as a server with data lists it.
+struct ListedPeer<'a> {
     /// `None` if the name cannot be read.
     name: Option<&'a str>,
     address: SocketAddr,
 }
 
-fn voters(view: &PeerView) -> Vec<PossibleVoter<'_>> {
+fn listed_peers<'a, 'b>(
+    view: &'a PeerView,
+    addresses: impl Iterator<Item = &'b SocketAddr>,
+) -> Vec<ListedPeer<'a>> {
     let name_at = |address| {
         let mut servers = view.servers().iter();
         let server = servers.find(|server| server.socket() == Some(address))?;
         (!server.is_nameless()).then_some(server.node.as_str())
     };
-    view.possible_voters()
-        .into_iter()
-        .map(|address| PossibleVoter {
+    addresses
+        .map(|&address| ListedPeer {
             name: name_at(address),
             address,
         })
@@ -237,7 +213,7 @@ fn voters(view: &PeerView) -> Vec<PossibleVoter<'_>> {
 /// Clears voter names that no current server has, so that those voters are matched by address.
 /// Outside a StatefulSet a replacement Pod gets a new name. In a StatefulSet, the names are kept,
 /// since the named server may still return with its data.
-fn clear_obsolete_names(voters: &mut [PossibleVoter<'_>], facts: &StartFacts<'_>) {
+fn clear_obsolete_names(voters: &mut [ListedPeer<'_>], facts: &StartFacts<'_>) {
     if facts.identity.stateful_set.is_some() {
         return;
     }
@@ -249,9 +225,9 @@ fn clear_obsolete_names(voters: &mut [PossibleVoter<'_>], facts: &StartFacts<'_>
     }
 }
 
-/// Matches each voter to a distinct responding peer.
-fn match_voters_to_peers<'a>(
-    voters: &[PossibleVoter<'_>],
+/// Matches each Raft peer to a distinct responding server.
+fn match_to_responding_peers<'a>(
+    raft_peers: &[ListedPeer<'_>],
     discovery: &'a Discovery,
 ) -> Result<Vec<&'a Peer>, String> {
     let mut unmatched_peers: Vec<&Peer> = discovery
@@ -260,17 +236,17 @@ fn match_voters_to_peers<'a>(
         .filter(|peer| peer.is_running() || peer.status == PeerStatus::Empty)
         .collect();
     let mut matched_peers = Vec::new();
-    for voter in voters {
-        let Some(index) = unmatched_peers.iter().position(|peer| voter.matches(peer)) else {
-            let address = voter.address.to_string();
-            return Err(format!("{} may have data", voter.name.unwrap_or(&address)));
+    for listed in raft_peers {
+        let Some(index) = unmatched_peers.iter().position(|peer| listed.matches(peer)) else {
+            let address = listed.address.to_string();
+            return Err(format!("{} may have data", listed.name.unwrap_or(&address)));
         };
         matched_peers.push(unmatched_peers.remove(index));
     }
     Ok(matched_peers)
 }
 
-impl PossibleVoter<'_> {
+impl ListedPeer<'_> {
     /// Matches by name, and by address only if a name is unknown, because Pod IPs are reused.
     fn matches(&self, peer: &Peer) -> bool {
         match (self.name, &peer.node_name) {

@@ -29,7 +29,7 @@
 //! - A single disk is never rolled back in place, which Consul cannot detect either.
 //! - A Kubernetes API outage ends before a server with data stops waiting for the API.
 //! - A new cluster writes its marker before it acknowledges a write.
-//! - The only server with data survives until the servers that voted for it have its log.
+//! - The servers with data survive until the servers that voted for them have their log.
 //!
 //! Two more searches use the same Raft model, with pre-vote. [`pods`] models servers without RBAC
 //! permissions whose addresses change. `crates/rescue/tests/model` adds Pods, PVCs and time.
@@ -58,7 +58,8 @@ mod stops;
 mod world;
 
 use checks::{
-    assert_loses_write_only_under, assert_waits_for_data, heal_cluster, run, search_world,
+    assert_loses_write_only_under, assert_waits_for_data, heal_cluster, regains_leader, run,
+    search_world,
 };
 use raft::ALL_ENTRIES;
 use rules::StartRules;
@@ -114,11 +115,11 @@ fn after_a_loss(loss: DiskEvent, then: &[Vec<DiskEvent>]) -> [Vec<DiskEvent>; 5]
 }
 
 #[test]
-fn empty_servers_vote_for_the_only_one_that_kept_its_data() {
-    for size in [2, 3, 4, 5] {
+fn empty_half_of_the_voters_votes_for_the_other_half() {
+    for size in [2, 4] {
         for stops in [true, false] {
             let all: Vec<usize> = (0..size).collect();
-            let lost = all[1..].to_vec();
+            let lost = all[size / 2..].to_vec();
             let loss = if stops {
                 DiskEvent::Reinstall(lost)
             } else {
@@ -128,15 +129,16 @@ fn empty_servers_vote_for_the_only_one_that_kept_its_data() {
                 elected(0, &all),
                 written(0, &all),
                 vec![loss],
-                started(&[0], size),
+                started(&all[..size / 2], size),
                 // One empty server is killed right after writing the marker.
                 vec![
-                    DiskEvent::Discover(1, all),
+                    DiskEvent::Discover(size - 1, all.clone()),
                     DiskEvent::Interrupt,
-                    DiskEvent::Start(1),
+                    DiskEvent::Start(size - 1),
                 ],
             ];
-            heal_cluster(run(StartRules::Convene, size, &schedule).unwrap()).unwrap();
+            let world = run(StartRules::Convene, size, &schedule).unwrap();
+            assert_eq!(regains_leader(world, None), Ok(true), "{size}");
         }
     }
 }
@@ -150,34 +152,56 @@ fn assert_five_servers_lose_write_only_under(rules: StartRules, then: &[Vec<Disk
 }
 
 #[test]
-fn empty_servers_do_not_vote_while_data_can_return() {
-    let lost = || vec![DiskEvent::Reinstall(vec![1, 2, 3])];
-    let elected = || elected(4, &[1, 2, 3]);
-    let others = || started(&[4, 1, 2, 3], 5);
-    let prepared = || started(&[1, 2, 3], 5);
-    // Server 0 is down.
-    assert_five_servers_lose_write_only_under(
-        StartRules::VoteWithoutResponses,
-        &[lost(), prepared(), others(), elected()],
-    );
-    // Server 0 is running, but the others can elect server 4 without it.
-    let start_server_0 = || started(&[0], 5);
-    assert_five_servers_lose_write_only_under(
-        StartRules::VoteDespiteData,
-        &[lost(), prepared(), start_server_0(), others(), elected()],
-    );
-    // The disk of server 0 is not mounted.
-    let unmounted = vec![DiskEvent::Unmount(0)];
-    assert_five_servers_lose_write_only_under(
-        StartRules::VoteDespitePvcs,
-        &[
-            lost(),
-            unmounted,
-            started(&[0, 1, 2, 3], 5),
-            others(),
-            elected(),
+fn quorum_of_empty_servers_does_not_vote() {
+    let then = [started(&[0, 1, 0], 3), elected(2, &[0, 1])];
+    let schedule = after_a_loss(DiskEvent::Lose(vec![0, 1]), &then);
+    let world = assert_loses_write_only_under(StartRules::AlwaysForced, 3, &schedule);
+    assert!(!world.runs(0) && !world.runs(1));
+    let weakened = DiskWorld::formed(3, StartRules::AlwaysForced, 3);
+    assert!(search_world(3000, &weakened, |_| Ok(())).is_some());
+}
+
+#[test]
+fn empty_half_does_not_vote_while_a_log_is_unknown_or_differs() {
+    for server_0 in [vec![DiskEvent::Kill(0)], Vec::new()] {
+        let schedule = [
+            elected(0, &[1, 2]),
+            written(0, &[1, 2]),
+            server_0,
+            vec![DiskEvent::Lose(vec![1, 2]), DiskEvent::StepDown(0)],
+            started(&[1, 2, 1, 2], 4),
+            elected(3, &[1, 2]),
+        ];
+        assert_loses_write_only_under(StartRules::VoteDespiteLogs, 4, &schedule);
+        run(StartRules::WithoutMarker, 4, &schedule).unwrap();
+    }
+}
+
+/// Server 0 still lists two voters, but was removed while it was down, and server 2 has joined since.
+#[test]
+fn empty_server_does_not_vote_while_other_data_can_return() {
+    let schedule = [
+        elected(1, &[0, 2]),
+        written(1, &[0, 2]),
+        left(1, 2),
+        replicated(1, &[0]),
+        vec![DiskEvent::Kill(0), DiskEvent::Remove(1, 0)],
+        started(&[2], 3),
+        replicated(1, &[]),
+        vec![DiskEvent::Add(1, 2)],
+        replicated(1, &[2]),
+        vec![DiskEvent::Promote(1, 2)],
+        replicated(1, &[2]),
+        written(1, &[2]),
+        vec![
+            DiskEvent::Ready(2),
+            DiskEvent::Kill(2),
+            DiskEvent::Lose(vec![1]),
         ],
-    );
+        started(&[0, 1, 1], 3),
+        elected(0, &[1]),
+    ];
+    assert_loses_write_only_under(StartRules::VoteDespitePvcs, 3, &schedule);
 }
 
 #[test]
@@ -208,7 +232,7 @@ fn empty_server_waits_for_an_unresponsive_peer() {
 }
 
 #[test]
-fn a_marker_keeps_an_empty_server_from_bootstrapping_while_the_others_are_down() {
+fn a_marker_or_a_service_keeps_an_empty_server_from_bootstrapping_while_the_others_are_down() {
     let then = [
         vec![DiskEvent::Kill(0), DiskEvent::Kill(2)],
         started(&[1], 3),
@@ -217,6 +241,9 @@ fn a_marker_keeps_an_empty_server_from_bootstrapping_while_the_others_are_down()
     ];
     let schedule = after_a_loss(DiskEvent::Wipe(1), &then);
     assert_waits_for_data(StartRules::WithoutMarker, 1, &schedule);
+    let world = run(StartRules::WithServicesOnly, 3, &schedule).unwrap();
+    assert!(!world.runs(1));
+    heal_cluster(world).unwrap();
 }
 
 #[test]

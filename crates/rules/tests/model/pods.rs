@@ -2,7 +2,7 @@
 //! permissions. Each schedule runs twice, with convene and with plain Consul, and two properties
 //! must hold:
 //!
-//! 1. convene loses no write that plain Consul keeps, unless it reports `DataLost`.
+//! 1. convene loses no write that plain Consul keeps.
 //! 2. With at most a minority lost or down, convene has a leader whenever plain Consul has one
 //!    without losing data. A server counts as lost from the moment it loses its disk or its vote
 //!    until it is a voter again.
@@ -133,10 +133,7 @@ fn events(world: &PodWorld, draw: &Draw) -> Vec<PodEvent> {
 /// Checks property 1, and describes the violation if there is one.
 fn find_extra_write_loss(paired: &PairedRun) -> Option<String> {
     let convene = paired.convene.settled(None);
-    if convene.lost.is_empty()
-        || convene.has_reported_data_lost
-        || convene.has_bootstrapped_at_listed_address
-    {
+    if convene.lost.is_empty() || convene.has_bootstrapped_at_listed_address {
         return None;
     }
     let plain = paired.plain.settled(None);
@@ -318,18 +315,16 @@ fn scale_down_keeps_a_leader_even_with_one_replica() {
     }
 }
 
-/// Plain Consul does not recover, because no Raft configuration lists the new addresses.
+/// Plain Consul never recovers, because no Raft configuration lists the new addresses.
 #[test]
-fn lost_majority_elects_a_survivor_and_reports_data_lost() {
-    for (size, kept) in [(3, 1), (5, 2), (5, 1)] {
+fn empty_servers_elect_a_survivor_only_if_they_are_fewer_than_a_quorum() {
+    for (size, kept, heals) in [(2, 1, true), (4, 2, true), (3, 1, false), (5, 2, false)] {
         let lost = (kept..size).map(PodEvent::Wipe).collect();
         let paired =
             PodSetup::of(size, PodRules::Convene).run(&[led_by(size - 1, size), lost].concat());
         let [convene, plain] = [paired.convene, paired.plain].map(|side| side.settled(None));
-        assert!(
-            convene.is_healthy() && convene.has_reported_data_lost,
-            "{size}"
-        );
+        let outcome = (convene.leader().is_some(), convene.is_healthy());
+        assert_eq!(outcome, (heals, heals), "{kept} of {size}");
         assert_eq!(plain.leader(), None);
     }
 }

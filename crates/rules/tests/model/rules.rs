@@ -7,9 +7,10 @@ use convene_consul::{RaftServer, known_position};
 use convene_rules::cluster::ledger::AgentStart;
 use convene_rules::cluster::marker::{Marker, MarkerStatus};
 use convene_rules::discovery::{Discovery, Peer, PeerStatus, PeerView};
-use convene_rules::start::{Decision, Rule, StartFacts, decide};
+use convene_rules::start::{
+    Decision, Rule, StartFacts, decide, should_suggest_start_now, start_now,
+};
 use raft::{Raft, socket};
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -26,10 +27,13 @@ pub enum StartRules {
     WithoutRemovals,
     /// Copied volumes are not detected.
     WithoutCopies,
-    /// An empty server votes even though another voter is unresponsive.
-    VoteWithoutResponses,
-    /// Empty servers vote even though two servers have data.
-    VoteDespiteData,
+    /// convene with per-Pod Services and a Role, but without PVCs, and so without a cluster marker.
+    WithServicesOnly,
+    /// The operator creates `start-now` whenever convene suggests it, so empty servers vote even if
+    /// they are a quorum.
+    AlwaysForced,
+    /// Without a marker, empty servers vote even though the log of a voter with data is unknown or differs.
+    VoteDespiteLogs,
     /// Empty servers vote even though the data of one of them may still come back.
     VoteDespitePvcs,
     /// A scaled-down server deletes its marker entries even if its leave failed.
@@ -40,7 +44,7 @@ pub enum StartRules {
     TrustsPeersReport,
     /// A removal is recorded before it is committed.
     TrustsUncommittedRemovals,
-    /// The server that recreates the marker omits the PVCs of the other servers.
+    /// Like `AlwaysForced`, but the server that recreates the marker omits the PVCs of the other servers.
     ForgetsClaims,
     /// Data written by plain Consul is treated as stale if the marker has a different node ID.
     DistrustsPlainData,
@@ -106,9 +110,24 @@ pub fn peers(number: usize, replicas: usize, server: &ModelServer) -> Vec<Peer> 
         .collect()
 }
 
+/// Replaces the status of every peer that may have data with that of the last running one.
+fn assume_equal_logs(peers: &mut [Peer]) {
+    let Some(view) = peers.iter().rev().find_map(Peer::view).cloned() else {
+        return;
+    };
+    for peer in peers {
+        if !matches!(peer.status, PeerStatus::Empty | PeerStatus::Uninitialized) {
+            peer.status = PeerStatus::InCluster(view.clone());
+        }
+    }
+}
+
 impl StartRules {
     pub fn uses_marker(self) -> bool {
-        !matches!(self, Self::None | Self::WithoutMarker)
+        !matches!(
+            self,
+            Self::None | Self::WithoutMarker | Self::WithServicesOnly | Self::VoteDespiteLogs
+        )
     }
 
     /// Returns how a server starts after discovery, or `None` if it must wait. `replicas` is the
@@ -119,13 +138,14 @@ impl StartRules {
         replicas: usize,
         server: &ModelServer,
         marker: MarkerStatus,
-        deleted_claims: BTreeSet<String>,
         is_copy_among_originals: bool,
     ) -> Option<AgentStart> {
         let mut peers = peers(number, replicas, server);
         let has_queried_all = peers.iter().all(|peer| peer.status != not_queried());
-        let mut marker = self.weaken(marker);
-        self.ignore(&mut peers, &mut marker);
+        let marker = self.weaken(marker);
+        if self == Self::VoteDespiteLogs {
+            assume_equal_logs(&mut peers);
+        }
         let discovery = Discovery {
             peers,
             replicas: u32::try_from(replicas).ok(),
@@ -145,7 +165,7 @@ impl StartRules {
         let facts = StartFacts {
             peer_on_old_claim: is_copy_among_originals.then(|| "another server".to_owned()),
             marker,
-            deleted_claims,
+            has_own_service: self == Self::WithServicesOnly,
             waited,
             ..start_facts(&name, number, replicas, volume, discovery)
         };
@@ -164,6 +184,12 @@ impl StartRules {
             _ => {
                 return match decide(&facts) {
                     Decision::Start(start) => Some(agent_start(start, &facts)),
+                    Decision::Wait(blocker)
+                        if matches!(self, Self::AlwaysForced | Self::ForgetsClaims)
+                            && should_suggest_start_now(&facts, &blocker) =>
+                    {
+                        start_now(&facts, &blocker).map(|start| agent_start(start, &facts))
+                    }
                     _ => None,
                 };
             }
@@ -171,29 +197,11 @@ impl StartRules {
         may_start.then(|| agent_start(Rule::Data.start(), &facts))
     }
 
-    /// Treats the peers that these rules overlook as if they had lost their data.
-    fn ignore(self, peers: &mut [Peer], marker: &mut MarkerStatus) {
-        let mut has_data = false;
-        for peer in peers {
-            let is_ignored = match &peer.status {
-                PeerStatus::Unknown(_) | PeerStatus::NotRunning(_) => {
-                    self == Self::VoteWithoutResponses
-                }
-                PeerStatus::InCluster(_) => {
-                    std::mem::replace(&mut has_data, true) && self == Self::VoteDespiteData
-                }
-                _ => false,
-            };
-            if let (true, MarkerStatus::Present(marker)) = (is_ignored, &mut *marker) {
-                peer.status = PeerStatus::Empty;
-                marker.record_loss(&peer.name);
-            }
-        }
-    }
-
     fn weaken(self, mut marker: MarkerStatus) -> MarkerStatus {
         match (self, &mut marker) {
-            (Self::WithoutMarker, _) => return MarkerStatus::Unused,
+            (Self::WithoutMarker | Self::WithServicesOnly | Self::VoteDespiteLogs, _) => {
+                return MarkerStatus::Unused;
+            }
             (Self::ErrorMeansNoMarker, MarkerStatus::Unreadable(_)) => {
                 return MarkerStatus::Present(Marker::default());
             }

@@ -73,7 +73,7 @@ fn uncommitted_removal_does_not_make_data_stale() {
 
 /// All PVCs are new and only one volume was restored. The start order must not matter.
 #[test]
-fn cluster_recovers_from_one_restored_volume() {
+fn operator_can_force_a_cluster_to_continue_with_one_restored_volume() {
     let restore_only = |restored: usize| {
         let events = [
             elected(0, &[1, 2]),
@@ -106,7 +106,7 @@ fn cluster_recovers_from_one_restored_volume() {
             ],
             started(&[last], 3),
         ];
-        let world = run(StartRules::Convene, 3, &schedule).unwrap();
+        let world = run(StartRules::AlwaysForced, 3, &schedule).unwrap();
         assert_eq!(regains_leader(world, None), Ok(true), "{restored} {first}");
     };
     for restored in 0..3 {
@@ -116,7 +116,7 @@ fn cluster_recovers_from_one_restored_volume() {
     let mut fails = false;
     for restored in 0..3 {
         for first in 0..3 {
-            heal_after_start(restored, first, StartRules::Convene).unwrap();
+            heal_after_start(restored, first, StartRules::AlwaysForced).unwrap();
             fails |= heal_after_start(restored, first, StartRules::ForgetsClaims).is_err();
         }
     }

@@ -528,7 +528,6 @@ impl DiskWorld {
             self.replicas,
             server,
             marker,
-            self.deleted_claims(number),
             is_copy_among_originals,
         );
         // Discard the responses, so that the server queries its peers again before the next

@@ -61,14 +61,17 @@ fn with_acls_a_server_at_a_new_address_joins_despite_a_dead_peer() {
 
 #[test]
 fn server_at_its_old_address_votes_only_if_no_other_voter_may_have_data() {
-    let with_server_1 =
-        |status| scenario_with_peers(vec![peer_with_acls(0, None, &[0, 1, 2]), peer(1, status)]);
+    let listed = [0, 1, 2, 3];
+    let with_server_1 = |status| {
+        let survivors = [0, 3].map(|number| in_cluster(number, None, &listed));
+        scenario_with_peers([&survivors[..], &[peer(1, status)]].concat())
+    };
     with_server_1(PeerStatus::Empty).starts(Rule::Vote, None);
     with_server_1(PeerStatus::Uninitialized).starts(Rule::Vote, None);
     with_server_1(PeerStatus::Starting).waits(Reason::NoLeader);
     with_server_1(PeerStatus::NotRunning("may have data".to_owned())).waits(Reason::NoLeader);
-    // Two of three servers have data, so they elect a leader without this server.
-    with_server_1(in_cluster(1, None, &[0, 1, 2]).status).waits(Reason::NoLeader);
+    // Three of four servers have data, so they elect a leader without this server.
+    with_server_1(in_cluster(1, None, &listed).status).waits(Reason::NoLeader);
     StartScenario {
         marker: formed_marker(),
         ..with_server_1(PeerStatus::Empty)
@@ -76,28 +79,41 @@ fn server_at_its_old_address_votes_only_if_no_other_voter_may_have_data() {
     .waits(Reason::NoLeader);
 }
 
+/// One of four Raft peers may be a non-voter, and two empty voters are then a quorum.
+#[test]
+fn with_acls_only_one_empty_server_of_two_votes() {
+    scenario_with_peers(vec![peer_with_acls(0, None, &[0, 2])]).starts(Rule::Vote, None);
+    let survivors = [0, 3].map(|number| peer_with_acls(number, None, &[0, 1, 2, 3]));
+    scenario_with_peers([&survivors[..], &[empty_peer(1, 1)]].concat()).waits(Reason::NoLeader);
+}
+
+/// Servers 0 and 5 have data, and report this view. `others` are the remaining peers.
+fn with_two_survivors(survivor: Peer, others: &[Peer]) -> StartScenario {
+    let second = peer(5, survivor.status.clone());
+    scenario_with_peers([&[survivor, second], others].concat())
+}
+
 #[test]
 fn at_new_addresses_the_voters_are_found_by_their_names() {
-    let listed = [0, 1 + ADDRESS_OFFSET, 2 + ADDRESS_OFFSET];
+    let listed = [0, 1 + ADDRESS_OFFSET, 2 + ADDRESS_OFFSET, 5];
     let survivor = || peer_with_names(0, None, &listed);
-    scenario_with_peers(vec![survivor(), empty_peer(1, 1)]).starts(Rule::Vote, None);
-    scenario_with_peers(vec![peer_with_acls(0, None, &listed), empty_peer(1, 1)])
+    with_two_survivors(survivor(), &[empty_peer(1, 1)]).starts(Rule::Vote, None);
+    scenario_with_peers(vec![peer_with_acls(0, None, &[0, 2 + ADDRESS_OFFSET])])
         .waits(Reason::NoLeader);
-    // Older versions of convene do not report their node name while they wait to start.
-    scenario_with_peers(vec![survivor(), peer(1, PeerStatus::Empty)]).waits(Reason::NoLeader);
+    // Server 1 has not reported its node name.
+    with_two_survivors(survivor(), &[peer(1, PeerStatus::Empty)]).waits(Reason::NoLeader);
     // Consul has no name for server 1, which has kept its address.
-    let with_unnamed_voter = with_view(peer_with_names(0, None, &[0, 1, 2]), |view| {
+    let with_unnamed_voter = with_view(peer_with_names(0, None, &[0, 1, 2, 5]), |view| {
         view.servers.as_mut().unwrap()[1] = nameless_voter(1);
     });
-    scenario_with_peers(vec![with_unnamed_voter, empty_peer(1, 1)]).starts(Rule::Vote, None);
+    with_two_survivors(with_unnamed_voter, &[empty_peer(1, 1)]).starts(Rule::Vote, None);
     // This server has reused the address of the absent server 3.
     let with_absent_voter = with_view(peer_with_names(0, None, &[0, 2]), |view| {
         view.servers.as_mut().unwrap()[1].node = "consul-server-3".to_owned();
     });
     scenario_with_peers(vec![with_absent_voter]).waits(Reason::NoLeader);
     // A new server has reused the address of an absent voter.
-    scenario_with_peers(vec![survivor(), empty_peer(3, 1 + ADDRESS_OFFSET)])
-        .waits(Reason::NoLeader);
+    with_two_survivors(survivor(), &[empty_peer(3, 1 + ADDRESS_OFFSET)]).waits(Reason::NoLeader);
 }
 
 #[test]
@@ -109,27 +125,23 @@ fn outside_a_stateful_set_voters_with_obsolete_names_are_matched_by_address() {
             }
         })
     };
-    let outside_stateful_set = |peers| StartScenario {
+    let outside_stateful_set = |scenario| StartScenario {
         namespace: None,
-        ..scenario_with_peers(peers)
+        ..scenario
     };
-    let at_same_addresses = || vec![peer_with_old_names(&[0, 1, 2]), empty_peer(1, 1)];
-    outside_stateful_set(at_same_addresses()).starts(Rule::Vote, None);
-    scenario_with_peers(at_same_addresses()).waits(Reason::NoLeader);
-    outside_stateful_set(vec![
-        peer_with_old_names(&[0, 1 + ADDRESS_OFFSET, 2]),
-        empty_peer(1, 1),
-    ])
-    .waits(Reason::NoLeader);
+    let with_old_names =
+        |listed| with_two_survivors(peer_with_old_names(listed), &[empty_peer(1, 1)]);
+    outside_stateful_set(with_old_names(&[0, 1, 2, 5])).starts(Rule::Vote, None);
+    with_old_names(&[0, 1, 2, 5]).waits(Reason::NoLeader);
+    outside_stateful_set(with_old_names(&[0, 1 + ADDRESS_OFFSET, 2, 5])).waits(Reason::NoLeader);
     // Server 1 has moved to 10.0.0.4, so the empty server at its old address is not that voter.
-    let peers = vec![
-        peer_with_names(0, None, &[0, 1, 2]),
-        empty_peer(3, 1),
-        podless_peer(4),
-    ];
-    let mut scenario = outside_stateful_set(peers);
-    scenario.peers[2].node_name = Some("consul-server-1".to_owned());
-    scenario.waits(Reason::NoLeader);
+    let moved = Peer {
+        node_name: Some("consul-server-1".to_owned()),
+        ..podless_peer(4)
+    };
+    let survivor = peer_with_names(0, None, &[0, 1, 2, 5]);
+    outside_stateful_set(with_two_survivors(survivor, &[empty_peer(3, 1), moved]))
+        .waits(Reason::NoLeader);
 }
 
 #[test]
@@ -149,14 +161,13 @@ fn only_a_server_that_votes_inherits_a_node_id() {
 }
 
 #[test]
-fn three_empty_servers_vote_only_if_both_survivors_have_the_same_log() {
-    let listed = [0, 1, 2, 3, 4];
+fn two_empty_servers_vote_only_if_both_survivors_have_the_same_log() {
+    let listed = [0, 1, 2, 3];
     let with_server_1_view = |change: fn(&mut PeerView)| {
         scenario_with_peers(vec![
             peer_with_names(0, None, &listed),
             with_view(peer_with_names(1, None, &listed), change),
             empty_peer(3, 3),
-            empty_peer(4, 4),
         ])
     };
     with_server_1_view(|_| ()).starts(Rule::Vote, None);

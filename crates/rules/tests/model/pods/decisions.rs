@@ -99,7 +99,6 @@ impl PodWorld {
             .iter()
             .any(|pod| pod.raft.peer_at(address).is_some());
         self.has_bootstrapped_at_listed_address |= start.rule == Rule::Bootstrap && is_listed;
-        self.has_reported_data_lost |= start.rule == Rule::Vote;
         self.start_agent(server, ledger.volume.node_id);
     }
 

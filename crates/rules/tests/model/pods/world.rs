@@ -124,7 +124,6 @@ pub struct PodWorld {
     pub acknowledged: BTreeSet<usize>,
     /// The acknowledged writes that a later leader was missing.
     pub lost: BTreeSet<usize>,
-    pub has_reported_data_lost: bool,
     /// Whether an empty server found no cluster and started at an address that Raft lists.
     pub has_bootstrapped_at_listed_address: bool,
     /// The server that last took the restart lock.
@@ -178,7 +177,6 @@ impl PodWorld {
             writes: 0,
             acknowledged: BTreeSet::new(),
             lost: BTreeSet::new(),
-            has_reported_data_lost: false,
             has_bootstrapped_at_listed_address: false,
             lock: None,
             has_restart_broken_quorum: false,

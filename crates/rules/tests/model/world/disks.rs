@@ -22,7 +22,6 @@ impl DiskWorld {
         if self.voters.iter().all(is_deleted) {
             self.acknowledged.clear();
         }
-        self.forget_lost_writes();
     }
 
     /// Stops tracking writes that are no longer on any disk, because nothing can recover them.

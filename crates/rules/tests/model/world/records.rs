@@ -11,11 +11,10 @@ use convene_rules::cluster::ledger::{
 };
 use convene_rules::cluster::marker::{Marker, MarkerStatus};
 use convene_rules::cluster::pending_recovery::cancellation_reason;
-use convene_rules::discovery::{Discovery, PeerStatus};
+use convene_rules::discovery::Discovery;
 use convene_rules::view::{ClusterView, ServerStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use raft::{ConfigPeer, RaftCluster, socket};
-use std::collections::BTreeSet;
 
 /// Returns a server's PVC as an owner reference of the marker.
 pub(super) fn owner(server: usize, claim: usize) -> OwnerReference {
@@ -135,24 +134,6 @@ impl DiskWorld {
     fn deleted(&self, marker: &Marker, server: usize) -> Option<String> {
         let uid = &marker.claim_of(&name(server))?.uid;
         (*uid != self.servers[server].claim.to_string()).then(|| uid.clone())
-    }
-
-    /// Returns the deleted PVCs of other empty servers. A server looks them up only if its own data
-    /// is lost.
-    pub(super) fn deleted_claims(&self, number: usize) -> BTreeSet<String> {
-        let Some(marker) = self
-            .marker
-            .as_ref()
-            .filter(|marker| marker.has_lost(&name(number)))
-        else {
-            return BTreeSet::new();
-        };
-        self.servers[number]
-            .discovered
-            .iter()
-            .filter(|(_, status)| **status == PeerStatus::Empty)
-            .filter_map(|(other, _)| self.deleted(marker, *other))
-            .collect()
     }
 
     /// Records an agent start in the ledger. Returns false if the server was killed in the process.

@@ -1,0 +1,134 @@
+//! The wait of a server whose volume has the data of another cluster.
+
+use super::*;
+use crate::start::other_cluster::{finding, needs_stored_peers};
+
+fn stored_peer(id: &str, number: u8) -> RaftPeer {
+    RaftPeer {
+        id: id.to_owned(),
+        address: SocketAddr::new(ip(number), 8300),
+        voter: true,
+    }
+}
+
+/// Server 0 leads a cluster of its own, and this volume is from an earlier installation.
+fn leftover() -> StartScenario {
+    StartScenario {
+        has_data: true,
+        node_id: Some("old-2"),
+        state: Some(in_cluster_state()),
+        stored_peers: vec![stored_peer("old-0", 100), stored_peer("old-2", 102)],
+        marker: MarkerStatus::Unused,
+        peers: vec![peer_with_names(0, Some(0), &[0])],
+        ..StartScenario::default()
+    }
+}
+
+fn recorded(scenario: StartScenario) -> StartScenario {
+    StartScenario {
+        other_cluster_record: Some("the record"),
+        ..scenario
+    }
+}
+
+fn without_leader() -> StartScenario {
+    StartScenario {
+        peers: Vec::new(),
+        stored_peers: Vec::new(),
+        ..leftover()
+    }
+}
+
+fn marker_with_id(id: &str) -> MarkerStatus {
+    MarkerStatus::Present(Marker {
+        formed: true,
+        node_ids: [(THIS_SERVER.to_owned(), id.to_owned())].into(),
+        ..Marker::default()
+    })
+}
+
+#[test]
+fn finding_names_both_clusters_and_cannot_be_overridden() {
+    leftover().with_facts(|facts| {
+        let (blocker, finding) = (decide(facts).blocker(), finding(facts).unwrap());
+        assert_eq!(blocker.reason, Reason::VolumeOfAnotherCluster);
+        assert!(blocker.message.contains(&finding));
+        assert!(finding.contains("10.0.0.100") && finding.contains("consul-server-0"));
+        assert_eq!(start_now(facts, &blocker), None);
+    });
+    // The earlier cluster ran without convene, so the marker does not find its data stale.
+    StartScenario {
+        state: None,
+        marker: marker_with_id("id-2"),
+        ..leftover()
+    }
+    .waits(Reason::VolumeOfAnotherCluster);
+    StartScenario {
+        marker: MarkerStatus::Unreadable(String::new()),
+        ..leftover()
+    }
+    .with_facts(|facts| assert_eq!(start_now(facts, &decide(facts).blocker()), None));
+}
+
+#[test]
+fn record_holds_the_server_back_without_a_leader() {
+    without_leader().starts(Rule::Data, None);
+    recorded(without_leader()).waits(Reason::VolumeOfAnotherCluster);
+    // Writing the record again could undo the operator's deletion.
+    assert_eq!(recorded(without_leader()).with_facts(finding), None);
+    assert!(!recorded(without_leader()).with_facts(starts_regardless_of_peers));
+}
+
+type Change = fn(&mut StartScenario);
+
+#[test]
+fn confirmed_data_starts_even_with_a_record() {
+    #[rustfmt::skip]
+    let cases: [(&str, Change, Rule); 6] = [
+        ("the leader lists this server", |it| it.node_id = Some("id-0"), Rule::Data),
+        ("a shared node ID", |it| it.stored_peers[0].id = "id-0".to_owned(), Rule::Data),
+        ("a second leader with a shared ID", |it| {
+            it.peers.push(in_cluster(1, Some(1), &[1]));
+            it.stored_peers[0].id = "id-1".to_owned();
+        }, Rule::Data),
+        ("the marker has the node ID", |it| it.marker = marker_with_id("old-2"), Rule::Data),
+        ("a recovery", |it| it.has_peers_json = true, Rule::Data),
+        ("the volume was emptied", |it| it.has_data = false, Rule::Join),
+    ];
+    for (case, change, rule) in cases {
+        let mut scenario = recorded(leftover());
+        change(&mut scenario);
+        assert_eq!(scenario.decide(), Decision::Start(rule.start()), "{case}");
+    }
+}
+
+#[test]
+fn unknown_clusters_are_not_compared() {
+    #[rustfmt::skip]
+    let cases: [(&str, Change); 4] = [
+        ("hidden IDs", |it| it.peers[0] = with_view(it.peers[0].clone(), |it| it.servers = None)),
+        ("only a Raft address", |it| it.peers[0].is_discovered = false),
+        ("no leader", |it| it.peers[0] = in_cluster(0, None, &[0])),
+        ("no stored peers", |it| it.stored_peers.clear()),
+    ];
+    for (case, change) in cases {
+        let mut scenario = leftover();
+        change(&mut scenario);
+        assert_eq!(
+            scenario.decide(),
+            Decision::Start(Rule::Data.start()),
+            "{case}"
+        );
+    }
+}
+
+#[test]
+fn log_is_scanned_only_if_a_leader_does_not_list_this_server() {
+    let is_needed = |scenario: StartScenario| scenario.with_facts(needs_stored_peers);
+    assert!(is_needed(leftover()));
+    assert!(!is_needed(without_leader()));
+    assert!(!is_needed(StartScenario {
+        node_id: Some("id-0"),
+        ..leftover()
+    }));
+}

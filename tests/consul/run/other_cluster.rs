@@ -1,0 +1,120 @@
+//! Tests real servers that start on the volumes of an earlier cluster.
+
+use super::pods::rules;
+use std::fs;
+use support::command::consul_binary;
+use support::fake_agent::write_file;
+use support::local_cluster::{
+    form_three_servers, put_on_all, start, until_all_ready, until_voters,
+};
+use support::server::{LocalServer, new_ip};
+
+const WAITS: &str = "VolumeOfAnotherCluster";
+const RECORD: &str = "convene/other-cluster";
+
+fn options(servers: &[LocalServer], expect: usize) -> [String; 2] {
+    let ips: Vec<_> = servers.iter().map(|it| it.ip.to_string()).collect();
+    let discover = format!("--discover=static:{}", ips.join(","));
+    [format!("--expect={expect}"), discover]
+}
+
+/// The first server leads a new cluster with the key `live`. The others wait on the volumes of an
+/// earlier cluster, which has the key `old`.
+fn scaled_onto_leftovers() -> ([LocalServer; 3], [String; 2]) {
+    let consul = consul_binary();
+    let (mut servers, _) = form_three_servers(&consul);
+    put_on_all(&servers, "old", "x");
+    for server in &mut servers {
+        server.kill();
+        server.ip = new_ip();
+    }
+    servers[0].wipe();
+    let alone = options(&servers[..1], 1);
+    start(&mut servers[0], &consul, &alone);
+    servers[0].until_logged("Ready");
+    servers[0].put("live", "x");
+    let options = options(&servers, 3);
+    for server in &mut servers[1..] {
+        start(server, &consul, &options);
+        server.until_logged(WAITS);
+    }
+    (servers, options)
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn leftover_volumes_wait_through_a_full_stop_and_join_once_emptied() {
+    let consul = consul_binary();
+    let (mut servers, options) = scaled_onto_leftovers();
+    servers.iter_mut().for_each(LocalServer::kill);
+    for server in &mut servers[1..] {
+        write_file(server, "convene/start-now", "");
+        start(server, &consul, &options);
+        server.until_logged(WAITS);
+    }
+    start(&mut servers[0], &consul, &options);
+    servers[0].until_logged("Ready");
+
+    for server in &mut servers[1..] {
+        assert_eq!(rules(server), ["Bootstrap"]);
+        server.kill();
+        fs::remove_dir_all(server.data.join("raft")).unwrap();
+        start(server, &consul, &options);
+    }
+    until_voters(&servers[0], 3);
+    for server in &servers {
+        server.until_key("live");
+        assert!(!server.agent().has("old") && !server.data.join(RECORD).exists());
+    }
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn printed_command_starts_the_waiting_servers_with_their_data() {
+    let (mut servers, options) = scaled_onto_leftovers();
+    servers[0].kill();
+    servers[0].wipe();
+    for server in &servers[1..] {
+        let line = server.until_logged(WAITS);
+        let (_, command) = line["message"].as_str().unwrap().rsplit_once(": ").unwrap();
+        let mut shell = std::process::Command::new("sh");
+        support::command::run(shell.args(["-c", command])).unwrap();
+    }
+    until_all_ready(&servers[1..]);
+    start(&mut servers[0], &consul_binary(), &options);
+    servers.iter().for_each(|server| server.until_key("old"));
+}
+
+/// The state file still has the peers of the single server, so only the Raft files show that its
+/// data belongs to the leader's cluster.
+#[test]
+#[ignore = "needs consul"]
+fn removed_server_returns_although_its_saved_peers_are_stale() {
+    let consul = consul_binary();
+    let mut servers = [0, 1, 2].map(|number| LocalServer::new(&format!("consul-server-{number}")));
+    let (alone, together) = (options(&servers[..1], 1), options(&servers, 3));
+    start(&mut servers[0], &consul, &alone);
+    servers[0].until_logged("Ready");
+    let state = servers[0].data.join("convene/state.json");
+    servers[0].until("its saved peers", || {
+        servers[0].json("convene/state.json")["raft_peers"]
+            .get(0)
+            .map(drop)
+    });
+    let stale_state = fs::read(&state).unwrap();
+    for server in &mut servers[1..] {
+        start(server, &consul, &together);
+    }
+    until_voters(&servers[0], 3);
+    assert_eq!(servers[0].stop(), 0);
+    let id = super::pods::node_id(&servers[0]);
+    servers[1].until("the removal", || {
+        let path = format!("/v1/operator/raft/peer?id={id}");
+        support::http::request((servers[1].ip, 8500).into(), "DELETE", &path, "");
+        (servers[1].agent().voters()?.len() == 2).then_some(())
+    });
+    fs::write(state, stale_state).unwrap();
+    start(&mut servers[0], &consul, &together);
+    until_voters(&servers[0], 3);
+    assert_eq!(servers[0].count(WAITS), 0);
+}
