@@ -8,8 +8,10 @@ use support::kustomize::{KEEP_IDLE_CONNECTIONS, closes_idle_connections};
 use support::namespace::{TestNamespace, address};
 use support::writer::LIGHT_WRITE_INTERVAL;
 
-/// Takes one cluster through both stages, which saves forming a second one.
-fn check_example(manifest: &str) {
+const ENTRYPOINT_DNS: &str = include_str!("../../deploy/examples/entrypoint-dns.yaml");
+
+/// Returns a namespace for an example, and its manifest with the test's images.
+fn prepare(manifest: &str) -> (TestNamespace, String) {
     let mut servers = TestNamespace::new(&[]);
     servers.stateful_set = "consul".to_owned();
     servers.write_interval = LIGHT_WRITE_INTERVAL;
@@ -25,6 +27,12 @@ fn check_example(manifest: &str) {
         let flags = format!("-server, '-hcl={KEEP_IDLE_CONNECTIONS}',");
         manifest = manifest.replace("agent, -server,", &format!("agent, {flags}"));
     }
+    (servers, manifest)
+}
+
+/// Takes one cluster through both stages, which saves forming a second one.
+fn check_example(manifest: &str) {
+    let (servers, manifest) = prepare(manifest);
     let file = servers.write_file("consul.yaml", &manifest);
     servers.kubectl(&format!("apply --warnings-as-errors -f {file}"));
     survives_at_pod_addresses(&servers, &file);
@@ -112,7 +120,7 @@ fn scale_to_one_and_back(servers: &TestNamespace, node_ids: &[String]) {
 
 #[test]
 fn entrypoint_with_dns_discovery() {
-    check_example(include_str!("../../deploy/examples/entrypoint-dns.yaml"));
+    check_example(ENTRYPOINT_DNS);
 }
 
 #[test]
@@ -120,4 +128,41 @@ fn init_container_with_selector_discovery() {
     check_example(include_str!(
         "../../deploy/examples/init-container-selector.yaml"
     ));
+}
+
+#[test]
+fn scale_up_onto_leftover_pvcs_waits_until_a_rescue_gives_them_up() {
+    let (servers, manifest) = prepare(ENTRYPOINT_DNS);
+    servers.write_file("three.yaml", &manifest);
+    let single = manifest.replace("replicas: 3", "replicas: 1");
+    servers.write_file("one.yaml", &single.replace("expect=3", "expect=1"));
+    servers.sh("kubectl apply -f three.yaml");
+    servers.wait_for_cluster(3);
+    let node = servers.node_of(0);
+    servers.sh(
+        "kubectl delete -f three.yaml --cascade=foreground && kubectl delete pvc data-consul-0",
+    );
+    servers.create_pvc(0, &node, "true");
+    servers.sh("kubectl apply -f one.yaml");
+    let live = servers.wait_for_cluster(1);
+    servers.request_any(Method::PUT, "/v1/kv/kept", "x");
+
+    servers.scale(3);
+    servers.wait_for("both waits", || {
+        ["consul-1", "consul-2"].iter().all(|pod| {
+            let log = servers.try_kubectl(&["logs", pod]);
+            log.is_ok_and(|log| log.contains("VolumeOfAnotherCluster"))
+        })
+    });
+    servers.wait_for_finding("VolumeOfAnotherCluster", "");
+    servers.sh("./convene rescue --yes && exit 1; [ $? = 78 ]");
+    let lost = [("LOST", "consul-1,consul-2")];
+    servers.run_block(
+        "recovery.md",
+        "A volume of another cluster",
+        "rescue",
+        &lost,
+    );
+    assert_eq!(servers.wait_for_cluster(3)[0], live[0]);
+    assert_first_write_kept(&servers);
 }

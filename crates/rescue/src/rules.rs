@@ -25,6 +25,7 @@ mod health;
 mod helpers;
 mod join;
 mod merge_split;
+mod other_cluster;
 mod replay;
 mod reverted;
 mod rollout;
@@ -42,9 +43,10 @@ use situation::{RuleResult, Situation};
 
 /// Ordered from least to most invasive, except that a split cluster must be resolved before
 /// anything else.
-const RULES: [fn(&Situation) -> RuleResult; 24] = [
+const RULES: [fn(&Situation) -> RuleResult; 25] = [
     reverted::block_on_reverted_change,
     merge_split::merge_split,
+    other_cluster::block_on_other_cluster,
     full_disk::block_on_full_disk,
     start::restart_agents_with_sealed_log,
     start::remove_blocking_file,

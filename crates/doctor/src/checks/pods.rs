@@ -397,6 +397,15 @@ pub fn raft_log_missing(view: &View) -> Option<Finding> {
     })
 }
 
+pub fn volume_of_another_cluster(view: &View) -> Option<Finding> {
+    Finding::per_server(view, "pod", |server| {
+        let message = server.wait_message(Reason::VolumeOfAnotherCluster)?;
+        let fix = "find out which cluster has your data, and follow \
+                   docs/recovery.md#a-volume-of-another-cluster";
+        Some((message.to_owned(), fix.into()))
+    })
+}
+
 pub fn marker_refused(view: &View) -> Option<Finding> {
     let message = view
         .servers

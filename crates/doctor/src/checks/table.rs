@@ -124,7 +124,7 @@ checks! {
          starting, holding an election, or unable to reach each other.",
         explained_by [
             TwoClusters, QuorumLost, NotBootstrapped, VolumesEmpty, ClusterMarkerRefused,
-            NodeIdChanged, RaftLogMissing, VolumeOfAnotherServer
+            NodeIdChanged, RaftLogMissing, VolumeOfAnotherCluster, VolumeOfAnotherServer
         ];
     NotBootstrapped Error Outage [Agents] agents::not_bootstrapped,
         "The servers are running, but have never bootstrapped a cluster.";
@@ -153,6 +153,9 @@ checks! {
     RaftLogMissing Error Cause [Events] pods::raft_log_missing,
         "A server has lost its Raft log, but still has a snapshot or WAL segments. It is waiting \
          instead of bootstrapping a new cluster over them.";
+    VolumeOfAnotherCluster Error Cause [Events] pods::volume_of_another_cluster,
+        "A server's volume has the data of another cluster than the other servers. It is waiting, \
+         because one cluster would overwrite the other.";
     PodNotRunning Error Cause [Events] pods::not_running,
         "A server's Pod is missing or fails to start.",
         explained_by [DataNotReadable, VolumesOnOneNode, OutOfMemory, VolumeOfAnotherServer];
@@ -165,7 +168,7 @@ checks! {
         "A server has not been ready for over a minute, which is longer than a normal startup.",
         explained_by [
             DiskFull, LogSealed, NotStoring, CertificateRejected, ServerPortClosed, PodNotDeleted,
-            AuthorityEnds, RaftLogMissing, VolumeOfAnotherServer
+            AuthorityEnds, RaftLogMissing, VolumeOfAnotherCluster, VolumeOfAnotherServer
         ];
     ProbePort Error Related [] manifests::probe_port,
         "The probes use a port that `convene run` does not listen on.";

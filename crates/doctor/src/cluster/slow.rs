@@ -132,20 +132,32 @@ impl Server {
             .any(|event| has_reason(event, &SCALE_UP_REASONS))
     }
 
-    /// Whether convene is delaying the agent's start for `reason`, according to its latest Event.
+    /// Whether convene is delaying the agent's start for `reason`.
     pub fn is_waiting_for(&self, reason: Reason) -> bool {
         self.wait_message(reason).is_some()
     }
 
-    /// Returns the message of that Event, if the server [is waiting](Self::is_waiting_for).
+    /// Returns convene's message, if the server [is waiting](Self::is_waiting_for). A server without a
+    /// Role publishes no Events, so its probe and its init container's log count too.
     pub fn wait_message(&self, reason: Reason) -> Option<&str> {
+        let (prefix, field) = (format!("{reason}: "), format!(" reason={reason}"));
+        let probe = self.probe_failure.as_deref();
+        let init_log = self.init.as_ref().and_then(|init| init.log.last());
+        let message = (self.wait_event_message(reason))
+            .or_else(|| probe?.strip_prefix(&prefix))
+            .or_else(|| Some(init_log?.text.split_once(&field)?.0));
+        message.filter(|_| self.agent.get().is_none())
+    }
+
+    /// Returns the message of convene's latest warning, if that has this reason.
+    fn wait_event_message(&self, reason: Reason) -> Option<&str> {
         let event = self.warning_events.items_or_empty().iter().rfind(|event| {
             event
                 .source
                 .iter()
                 .any(|source| source.component.as_deref() == Some("convene"))
         })?;
-        let is_waiting = self.agent.get().is_none() && event.reason == Some(reason.to_string());
+        let is_waiting = event.reason == Some(reason.to_string());
         is_waiting.then(|| event.message.as_deref().unwrap_or_default())
     }
 }

@@ -92,6 +92,7 @@ pub enum Problem {
     UpdateStrategy,
     UpdatesPaused,
     VariableIgnored,
+    VolumeOfAnotherCluster,
     VolumeOfAnotherServer,
     VolumesEmpty,
     VolumesOnOneNode,

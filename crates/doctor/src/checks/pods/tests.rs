@@ -71,6 +71,17 @@ pub const CASES: &[CheckCase] = &[
         |view| set_waiting(&mut view.servers[1], JUST_NOW, Reason::ClusterMarkerExists),
     ),
     (
+        "VolumeOfAnotherCluster",
+        |view| {
+            // Without a Role, there is no Event.
+            let server = &mut view.servers[1];
+            set_waiting(server, JUST_NOW, Reason::VolumeOfAnotherCluster);
+            server.warning_events = Known::Is(Vec::new());
+            server.probe_failure = Some("VolumeOfAnotherCluster: waiting".to_owned());
+        },
+        |view| set_waiting(&mut view.servers[1], JUST_NOW, Reason::VolumeOutdated),
+    ),
+    (
         "Sidecar",
         |view| set_container_name(view, "istio-proxy"),
         |view| set_container_name(view, "exporter"),
