@@ -204,6 +204,9 @@ spec:
     spec:
       # No retries: the next scheduled run is the retry.
       backoffLimit: 0
+      # A Job that never ends blocks the schedule, and the Pod's deadline does not apply until the
+      # Pod has started.
+      activeDeadlineSeconds: 3300
       template:
         {{- $backup | nindent 8 }}
 ---

@@ -51,6 +51,20 @@ fn pvcs_are_protected_from_pruning() {
     }
 }
 
+/// With `concurrencyPolicy: Forbid`, a Job whose Pod stays Pending would end the schedule.
+#[test]
+fn scheduled_job_has_a_deadline_besides_its_pods() {
+    let is_backup =
+        |it: &Value| it["kind"] == "CronJob" && it["metadata"]["name"] == "consul-backup";
+    let mut cron_jobs = objects().into_iter().filter(is_backup);
+    let cron_job = cron_jobs
+        .find(|it| it["spec"]["schedule"].is_string())
+        .unwrap();
+    let job = &cron_job["spec"]["jobTemplate"]["spec"];
+    let deadline = |spec: &Value| spec["activeDeadlineSeconds"].as_u64().unwrap();
+    assert!((deadline(&job["template"]["spec"])..3600).contains(&deadline(job)));
+}
+
 #[test]
 fn jobs_disable_sidecar_injection_and_the_test_step_gets_the_license() {
     let mut jobs = objects();

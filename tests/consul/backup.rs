@@ -338,6 +338,27 @@ fn old_backups_are_pruned_before_the_upload() {
 
 #[test]
 #[ignore = "needs consul, rclone"]
+fn refused_deletion_fails_the_job_but_not_the_upload() {
+    let job = Job::new();
+    let name = |number: u8| format!("{number:012}_2026-01-0{number}T00-00Z_1-keys_id.snap");
+    fs::create_dir(job.file("bucket/consul/dc1")).unwrap();
+    for number in 1..=4 {
+        fs::write(job.file("bucket/consul/dc1").join(name(number)), "").unwrap();
+    }
+    // A retention policy protects all but the oldest backup. KEEP is 2.
+    job.command(
+        "rclone",
+        r#"case "$*" in *deletefile*-01-0[2-9]T*) echo AccessDenied >&2; exit 1;; esac
+           PATH=${PATH#*:} exec rclone "$@""#,
+    );
+    fs::write(job.file("name"), name(5)).unwrap();
+    fs::write(job.file("backup.snap"), "data").unwrap();
+    assert!(!job.succeeds("upload.sh", &LocalServer::new("unused")));
+    assert_eq!(job.backups(), [2, 3, 4, 5].map(name));
+}
+
+#[test]
+#[ignore = "needs consul, rclone"]
 fn only_old_partial_uploads_of_backups_are_pruned() {
     let job = Job::new();
     let volume = job.file("volume");

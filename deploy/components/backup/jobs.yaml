@@ -18,6 +18,9 @@ spec:
     spec:
       # No retries: the next scheduled run is the retry.
       backoffLimit: 0
+      # A Job that never ends blocks the schedule, and the Pod's deadline does not apply until the
+      # Pod has started.
+      activeDeadlineSeconds: 3300
       template:
         metadata:
           # The annotations disable service mesh sidecars, which would keep the Job from completing.

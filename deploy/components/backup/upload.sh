@@ -9,9 +9,10 @@ saved() {
   echo "$1" | cut -d _ -f 2 | tr -dc 0-9
 }
 
-# delete_old NAMES: deletes all but the last $KEEP of these backups.
+# delete_old NAMES: deletes all but the last $KEEP of these backups. The oldest goes first, because
+# a retention policy may still protect the others.
 delete_old() {
-  echo "$1" | grep . | sort -ru | tail -n "+$((KEEP + 1))" | while read -r old; do bucket deletefile "backup:$old"; done
+  echo "$1" | grep . | sort -ru | tail -n "+$((KEEP + 1))" | sort | while read -r old; do bucket deletefile "backup:$old"; done
 }
 
 # delete_partial: deletes what killed uploads have left. A recent file may be another Job's upload.
@@ -40,9 +41,12 @@ elif [ "$id" != "$newest_id" ] || [ "${name%%_*}" -lt "${newest%%_*}" ]; then
   fail "This backup is refused, since Consul does not have the data of the newest backup, $newest. Restore that one. If you do not want" \
     "its data any more, choose a new directory for the remote \`backup\` in rclone.conf."
 fi
-# Delete first: if KEEP was lowered because the volume is full, the upload needs the space.
-delete_partial
-delete_old "$names"
+# Delete first: if KEEP was lowered because the volume is full, the upload needs the space. A bucket
+# that refuses deletions must still get the backup, so only the second attempt fails the Job.
+delete_partial || true
+delete_old "$names" || true
 bucket copyto backup.snap "backup:$name"
-delete_old "$(printf '%s\n' "$names" "$name")"
 echo "uploaded $name"
+{ delete_old "$(printf '%s\n' "$names" "$name")" && delete_partial; } ||
+  fail "The backup is uploaded, but older files could not be deleted. Allow deletions, or raise \`backup.keep\` (KEEP) to cover the" \
+    "bucket's retention period."
