@@ -181,7 +181,8 @@ pub struct RescueArgs {
     pub reset_acl: bool,
     /// Replace all Consul data with this snapshot
     ///
-    /// This is the last step. Every run with this flag restores again.
+    /// This is the last step. Every run with this flag restores again. With ACLs, set
+    /// CONSUL_HTTP_TOKEN to a management token, which also bootstraps a new cluster's ACLs.
     #[arg(
         long,
         env = "CONVENE_RESTORE",

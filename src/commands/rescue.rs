@@ -48,7 +48,7 @@ pub(super) async fn rescue(args: &RescueArgs) -> Result<ExitCode, Failure> {
             .into_iter()
             .filter_map(|(is_set, consent)| is_set.then_some(consent))
             .collect(),
-        has_token: collector.has_token(),
+        has_token: collector.token().is_some(),
     };
     let code = rescue_cluster(collector, &request, &|line| print_line!("{line}")).await?;
     Ok(code.into())

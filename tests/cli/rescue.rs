@@ -1,6 +1,7 @@
 //! End-to-end tests of `convene rescue` and `convene doctor` against a mock Kubernetes API, mock
 //! agents and a scripted `kubectl`. The rules have unit tests of their own.
 
+mod acls;
 mod disconnect;
 mod external;
 mod own_stateful_set;
@@ -60,7 +61,7 @@ case "$*" in
       3) tar c -C "$pod" raft | head -c 300; exit 1;;
       *) tar c -C "$pod" raft;;
     esac;;
-  *raft.copy*) [ ! -e copy-crashes ];;
+  *raft.copy*) [ ! -e copy-killed ] || exit 137; [ ! -e copy-crashes ];;
   *'raft/peers.json'*) [ ! -e interrupt-change ] || kill -INT "-$PPID"; touch led; exit 137;;
 esac
 "#;
@@ -138,6 +139,9 @@ impl MockCluster {
         let (deadlocked, overloaded) = (self.path("deadlocked"), self.path("overloaded"));
         let directory = self.path("");
         serve_bytes(SocketAddr::new(ips[number], 8500), move |request| {
+            if let Some(response) = acls::handle_new_acls(request, &directory) {
+                return Some(response);
+            }
             if request.path == "/v1/snapshot" && directory.join("backup.snap").exists() {
                 return Some((200, resume::handle_snapshot(request, &directory)));
             }
@@ -365,6 +369,14 @@ fn no_flag_forces_recovery_after_it_crashed_on_a_copy() {
 }
 
 #[test]
+fn command_that_is_killed_with_its_container_has_failed() {
+    let cluster = MockCluster::without_majority();
+    cluster.touch("copy-killed");
+    cluster.rescue(&["--yes"], 78);
+    assert!(!cluster.path("led").exists());
+}
+
+#[test]
 fn candidate_that_reports_its_old_leader_is_rescued() {
     let cluster = MockCluster::without_majority();
     cluster.touch("candidate");
@@ -488,6 +500,28 @@ fn unreadable_pvcs_are_not_treated_as_lost() {
             .fail("GET", "persistentvolumeclaims", status);
         cluster.rescue(&["--yes"], code);
         assert_eq!(cluster.read("calls"), "");
+    }
+}
+
+#[test]
+fn pvc_of_a_former_server_is_ignored_unless_it_owns_the_marker() {
+    let cluster = MockCluster::without_majority();
+    cluster.touch("has-convene");
+    fs::create_dir(cluster.path("consul-0/convene")).unwrap();
+    // The PVC is newer than the survivor's data.
+    let metadata = json!({"uid": "pvc-3", "creationTimestamp": "2999-01-01T00:00:00Z"});
+    let api = &cluster.kubernetes;
+    api.apply(
+        "persistentvolumeclaims/data-consul-3",
+        json!({"metadata": metadata}),
+    );
+    let data = json!({"format": "3", "formed": "true", "claims": "consul-3=data-consul-3/pvc-3"});
+    for (uid, code) in [("pvc-0", 1), ("pvc-3", 78)] {
+        let owner =
+            json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "name": "", "uid": uid});
+        let marker = json!({"metadata": {"ownerReferences": [owner]}, "data": data});
+        api.apply("configmaps/consul-cluster", marker);
+        cluster.rescue(&[], code);
     }
 }
 

@@ -42,6 +42,7 @@
 //! | | Serf has shut down | `gossip::members_report_joins_failures_and_leaves` |
 //! | autopilot | `CleanupDeadServers` | `raft::server_reports_its_raft_state` |
 //! | lists of data, `acl/token/self`, `acl/bootstrap` | whether a cluster is empty; the reset index | `acls::rescue_counts_data_and_resets_the_bootstrap` |
+//! | | `ACL system must be bootstrapped`; `BootstrapSecret` | `acls::only_a_new_cluster_asks_for_a_bootstrap_and_accepts_the_callers_token` |
 //! | files | Raft's log and snapshots, `$TMPDIR/snapshot*` | `raft::server_reports_its_raft_state`, `raft::snapshots_appear_in_the_expected_files` |
 //! | | without its log, a server restarts at term 1, unless it gets a `raft.db` with a term | the tests in `run/missing_log.rs` |
 //! | | a restore saves its snapshot beyond the log before it loads it, and only then empties a WAL | `raft::restore_saves_its_snapshot_before_it_empties_the_wal` |

@@ -65,6 +65,11 @@ impl Error {
         matches!(self, Self::Status { message, .. } | Self::Rpc { message, .. } if message.contains("ACL not found"))
     }
 
+    /// Whether the token does not exist because the cluster has never had a management token.
+    pub fn needs_acl_bootstrap(&self) -> bool {
+        matches!(self, Self::Status { status: 403, message, .. } if message.contains("ACL system must be bootstrapped"))
+    }
+
     /// Whether ACLs denied a valid token. `http_config` can cause a 403 too, which does not count.
     pub fn lacks_permission(&self) -> bool {
         matches!(self, Self::Status { status: 403, message, .. } if message.contains("Permission denied"))

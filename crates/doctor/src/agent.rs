@@ -33,6 +33,9 @@ pub struct AgentState {
     pub write_error: Option<String>,
     /// Whether ACLs denied the test write.
     pub is_write_denied: bool,
+    /// Whether ACLs denied it because they have never been bootstrapped. Consul reports that only
+    /// to a request with a token.
+    pub needs_acl_bootstrap: bool,
     /// Whether no write was attempted, because the transport allows only reads.
     pub is_write_untested: bool,
     /// Whether the test write timed out twice on this leader, although its API responds.
@@ -189,6 +192,7 @@ impl AgentState {
             commits_writes,
             write_error: write_result.as_ref().err().map(ToString::to_string),
             is_leader_untracked: is_leader_untracked(&write_result),
+            needs_acl_bootstrap: write_result.as_ref().is_err_and(Error::needs_acl_bootstrap),
             is_write_denied: write_result.is_err_and(|error| error.is_denied()),
             last_log: parsed_self.as_ref().and_then(AgentSelf::last_log_position),
             is_write_untested: !can_write(api),

@@ -315,8 +315,9 @@ impl Collector {
             .api(self.inspector.token.as_ref())
     }
 
-    pub fn has_token(&self) -> bool {
-        self.inspector.token.is_some()
+    /// The operator's ACL token.
+    pub fn token(&self) -> Option<&Secret> {
+        self.inspector.token.as_ref()
     }
 
     pub fn set_token(&mut self, token: Secret) {

@@ -2,10 +2,17 @@
 //! convene's. Both names derive from the StatefulSet's, so a user may have chosen them too.
 //!
 //! The objects are recognized by their content, because earlier versions did not label them.
+//!
+//! Also reads which PVCs the marker has released, which `rescue` needs without the servers' rules.
 
 use crate::stateful_set::Ordinal;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::api::core::v1::ConfigMap;
+use kube::ResourceExt;
+use std::collections::BTreeSet;
+
+/// The cluster marker's current format.
+pub const MARKER_FORMAT: &str = "3";
 
 /// The keys in the cluster marker's `data`, in its current format and in earlier ones.
 pub mod marker_key {
@@ -101,6 +108,27 @@ impl MarkerOwnership {
             }),
         }
     }
+}
+
+/// Returns the UIDs of the PVCs whose servers have left the cluster, and have not started since.
+///
+/// The marker still lists such a PVC under `claims`, as `POD=NAME/UID`, but is no longer owned by
+/// it. Every version that writes the current format removes an owner only after a confirmed removal
+/// or loss, and adds it again when its server starts or is ready.
+pub fn released_claims(marker: &ConfigMap) -> BTreeSet<String> {
+    let text = |key: &str| Some(marker.data.as_ref()?.get(key)?.as_str());
+    let owners = marker.owner_references();
+    // convene always keeps the last owner, so a marker without any was edited or copied.
+    if text(marker_key::FORMAT) != Some(MARKER_FORMAT) || owners.is_empty() {
+        return BTreeSet::new();
+    }
+    text(marker_key::CLAIMS)
+        .unwrap_or_default()
+        .split_whitespace()
+        .filter_map(|entry| entry.split('/').nth(1))
+        .filter(|uid| owners.iter().all(|owner| owner.uid != *uid))
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Whether a Lease with the name of the restart lock of `stateful_set` is that lock. convene sets

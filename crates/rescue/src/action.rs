@@ -1,8 +1,9 @@
 //! The vocabulary of a plan: actions, the data that they can lose, and the blockers that prevent
 //! them.
 
-use convene_doctor::cluster::Server;
+use super::token::token_advice;
 use convene_doctor::cluster::slow::SLOW_POD_TIMEOUT;
+use convene_doctor::cluster::{Server, View};
 use convene_report::Code;
 use k8s_openapi::jiff::SignedDuration;
 use std::net::IpAddr;
@@ -100,6 +101,9 @@ pub enum Action {
     Prune(String),
     /// Creates a management token to replace a lost one.
     NewToken,
+    /// Makes the operator's token the first management token of a new cluster, so that it can
+    /// authorize [`Self::Restore`].
+    BootstrapAcls,
     /// Replaces all data with the snapshot given by `--restore`.
     Restore,
 }
@@ -198,6 +202,7 @@ impl Action {
             _ if self.is_read_only() => 0,
             Self::ShareKeys { .. }
             | Self::NewToken
+            | Self::BootstrapAcls
             | Self::FixBootstrapExpect
             | Self::DeleteHelper(_) => 0,
             Self::RemovePeersJson(_)
@@ -291,7 +296,7 @@ impl Consent {
     }
 
     /// Returns the advice to print when the rescue stops at a step that needs this consent.
-    pub(super) fn advice(self) -> String {
+    pub(super) fn advice(self, view: &View) -> String {
         let flag = self.flag();
         let advice = format!(
             "This step was not run, because the initial plan did not show this loss. To accept \
@@ -306,7 +311,8 @@ impl Consent {
             }
             Self::LoseSmallerCluster => advice,
             Self::ResetAcl => format!(
-                "If you have a management token, set CONSUL_HTTP_TOKEN. Otherwise add {flag}"
+                "{}\nIf you have no management token, add {flag}",
+                token_advice(view)
             ),
         }
     }

@@ -51,6 +51,9 @@ pub enum StepCommand {
         arguments: Vec<String>,
         input: Option<PathBuf>,
     },
+    /// A `kubectl exec` whose last command kills the agent, which can terminate the container before
+    /// the command returns.
+    KillAgent(Vec<String>),
     /// Downloads the data of several servers concurrently.
     Save(Vec<Archive>),
     /// Pauses the GitOps controller that manages the StatefulSet. A failure is not fatal.
@@ -86,6 +89,8 @@ pub enum StepCommand {
     Restore { server: String, file: PathBuf },
     /// Installs one server's gossip keys on another, without printing them.
     CopyKeys { from: String, to: String },
+    /// Bootstraps the ACL system with the operator's token as the management token.
+    BootstrapAcls { server: String },
     /// Bootstraps a management token, and writes it to `file`. If ACLs were already bootstrapped,
     /// first runs `kubectl` with the `reset` arguments, followed by Consul's reset index.
     NewToken {
@@ -153,7 +158,7 @@ impl CommandBuilder<'_> {
             }
             Action::Restart(servers) => servers
                 .iter()
-                .map(|server| run_kubectl(self.script(server, &[&quit_agent()])))
+                .map(|server| StepCommand::KillAgent(self.script(server, &[&quit_agent()])))
                 .collect(),
             Action::MoveKeyringAside(server) => {
                 let rename =
@@ -161,7 +166,7 @@ impl CommandBuilder<'_> {
                 self.change_disk_and_restart(server, &rename, "serf")?
             }
             Action::CheckRecovery { server, lost } => {
-                vec![self.recover(view.server(server)?, lost, &[])]
+                vec![run_kubectl(self.recover(view.server(server)?, lost, &[]))]
             }
             Action::MergeSplit {
                 servers,
@@ -292,6 +297,9 @@ impl CommandBuilder<'_> {
                 server: leader?.to_owned(),
                 reset: self.script(leader?, &[r#"echo "$0" >acl-bootstrap-reset"#]),
                 file: self.directory.join("token"),
+            }],
+            Action::BootstrapAcls => vec![StepCommand::BootstrapAcls {
+                server: leader?.to_owned(),
             }],
             Action::Restore => self.restore(leader?)?,
         })
@@ -447,15 +455,15 @@ impl CommandBuilder<'_> {
             } else {
                 quit_agent()
             };
-            run_kubectl(self.script(server, &[&swap, &sync("."), &kill]))
+            StepCommand::KillAgent(self.script(server, &[&swap, &sync("."), &kill]))
         });
         copy.chain(suspend).chain(replace).collect()
     }
 
-    /// Returns the `convene recover` command, with the `lost` servers in `--stopped`. If that
+    /// Returns the arguments for `convene recover`, with the `lost` servers in `--stopped`. If that
     /// command might fail to match a voter to a server name, the voter's Raft address is added to
     /// the flag too. Every version of convene accepts addresses there.
-    fn recover(&self, server: &Server, lost: &[String], flags: &[&str]) -> StepCommand {
+    fn recover(&self, server: &Server, lost: &[String], flags: &[&str]) -> Vec<String> {
         let (view, container) = (self.view, self.view.objects.container());
         let unmatched_addresses = view.voters_of(server).into_iter().filter_map(|voter| {
             let is_matched_by_name = view.server_of(&voter).is_some_and(|server| {
@@ -477,7 +485,7 @@ impl CommandBuilder<'_> {
             .convene();
         let data_dir_flag = server.settings.data_dir_flag();
         let exec = ["exec", &server.name, "-c", &container.name, "--"];
-        self.kubectl(
+        view.kubectl.arguments(
             &[
                 &exec[..],
                 &[convene.program(), "recover"],
@@ -497,8 +505,8 @@ impl CommandBuilder<'_> {
         let script = format!("{{ {}; }}", lines.join("\n         "));
         let mut take_snapshot = self.script(&server.name, &[&script]);
         take_snapshot.push(single_peer_json(server)?);
-        // Check that the snapshot exists, because an OOM kill can terminate the container while
-        // `kubectl` appears to succeed.
+        // Check that the snapshot exists, because `kubectl exec` does not always report a dropped
+        // connection.
         let check = self.script(&server.name, &["ls raft.snapshot"]);
         Some(vec![run_kubectl(take_snapshot), run_kubectl(check)])
     }
@@ -511,7 +519,11 @@ impl CommandBuilder<'_> {
     ) -> Option<StepCommand> {
         // With convene, the cluster marker must be updated too, which only `convene recover` does.
         if server.uses_convene() {
-            return Some(self.recover(server, lost, &["--yes"]));
+            return Some(StepCommand::KillAgent(self.recover(
+                server,
+                lost,
+                &["--yes"],
+            )));
         }
         let sync_peers = sync("raft/peers.info raft/peers.new");
         let sync_snapshot = sync("raft.snapshot/*/* raft.snapshot/*");
@@ -525,7 +537,7 @@ impl CommandBuilder<'_> {
         script.extend(["mv raft/peers.new raft/peers.json", &sync_raft, &quit]);
         let mut arguments = self.script(&server.name, &script);
         arguments.push(single_peer_json(server)?);
-        Some(run_kubectl(arguments))
+        Some(StepCommand::KillAgent(arguments))
     }
 
     /// Runs a command in a server's data directory, syncs the `directory` that it changes, and
@@ -540,12 +552,11 @@ impl CommandBuilder<'_> {
         let server = self.view.server(name)?;
         let command = &format!("{command} && {}", sync(directory));
         if server.disk.get().is_some() {
-            let script: &[&str] = if server.lacks_agent {
-                &[command]
+            return Some(vec![if server.lacks_agent {
+                run_kubectl(self.script(name, &[command]))
             } else {
-                &[command, &quit_agent()]
-            };
-            return Some(vec![run_kubectl(self.script(name, script))]);
+                StepCommand::KillAgent(self.script(name, &[command, &quit_agent()]))
+            }]);
         }
         let pod = server.pod.as_ref()?;
         let helper = format!("rescue-{}-{}", server.ordinal, self.view.now.as_second());

@@ -15,6 +15,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
+use std::process::Output;
 use std::time::{Duration, Instant};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -27,8 +28,8 @@ const TIMEOUT: Duration = Duration::from_secs(SLOW_POD_TIMEOUT.unsigned_abs().as
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The number of attempts to download an archive that arrives truncated.
 const MAX_ATTEMPTS: usize = 5;
-/// The exit code of `kubectl exec` when the container terminates, which is expected after a command
-/// kills the agent.
+/// The exit code of `kubectl exec` when the container terminates. Unless the command has killed the
+/// agent, it was cut short, for example by an OOM kill.
 const EXIT_KILLED: i32 = 137;
 /// The exit code of `snapshot-log.sh` when it could not start an additional agent, and so never
 /// tried to recover its copy of the server's Raft log.
@@ -61,7 +62,9 @@ impl From<consul::Error> for ActionError {
         };
         Self {
             message: format!("{error}{hint}"),
-            kind: if error.is_gossip_key_mismatch() {
+            kind: if error.is_denied() {
+                ActionErrorKind::Denied
+            } else if error.is_gossip_key_mismatch() {
                 ActionErrorKind::GossipKey
             } else if error.is_unresponsive() {
                 ActionErrorKind::NoResponse
@@ -77,6 +80,12 @@ pub async fn execute(command: &StepCommand, collector: &mut Collector) -> Result
         StepCommand::Save(archives) => save_all(archives).await?,
         StepCommand::Kubectl { arguments, input } => {
             run_kubectl(arguments, input.as_deref()).await?
+        }
+        StepCommand::KillAgent(arguments) => {
+            let output = kubectl_output(arguments, None).await?;
+            if output.status.code() != Some(EXIT_KILLED) {
+                require_success(&output)?;
+            }
         }
         StepCommand::PauseGitOps(arguments) | StepCommand::CleanUp(arguments) => {
             run_kubectl(arguments, None).await?
@@ -111,6 +120,12 @@ pub async fn execute(command: &StepCommand, collector: &mut Collector) -> Result
                 .copy_gossip_keys_to(&api(collector, to)?, WRITE_TIMEOUT)
                 .await?
         }
+        StepCommand::BootstrapAcls { server } => {
+            let token = collector
+                .token()
+                .ok_or(io::Error::other("no ACL token is set"))?;
+            api(collector, server)?.bootstrap_acls_with(token).await?
+        }
         StepCommand::NewToken {
             server,
             reset,
@@ -142,30 +157,36 @@ fn api(collector: &Collector, server: &str) -> io::Result<AgentClient> {
 }
 
 async fn run_kubectl(arguments: &[String], input: Option<&Path>) -> Result<(), ActionError> {
+    require_success(&kubectl_output(arguments, input).await?)
+}
+
+async fn kubectl_output(arguments: &[String], input: Option<&Path>) -> io::Result<Output> {
     let mut command = kubectl::command(arguments);
     if let Some(file) = input {
         command.stdin(File::open(file)?);
     }
-    let output =
-        kubectl::run_with_timeout(&mut command, input.map_or(TIMEOUT, |_| DATA_TIMEOUT)).await?;
+    kubectl::run_with_timeout(&mut command, input.map_or(TIMEOUT, |_| DATA_TIMEOUT)).await
+}
+
+fn require_success(output: &Output) -> Result<(), ActionError> {
     match output.status.code() {
-        Some(0 | EXIT_KILLED) => Ok(()),
+        Some(0) => Ok(()),
         Some(EXIT_NO_SECOND_AGENT) => Err(ActionError {
             kind: ActionErrorKind::NoSecondAgent,
-            ..kubectl::failure(&output).into()
+            ..kubectl::failure(output).into()
         }),
-        _ if FailureCause::of(&output) == FailureCause::NotStarted => Err(ActionError {
+        _ if FailureCause::of(output) == FailureCause::NotStarted => Err(ActionError {
             kind: ActionErrorKind::NotStarted,
-            ..kubectl::failure(&output).into()
+            ..kubectl::failure(output).into()
         }),
-        _ => Err(kubectl::failure(&output).into()),
+        _ => Err(kubectl::failure(output).into()),
     }
 }
 
 /// Runs a command that sets up or checks a helper Pod. Only an answer of the cluster shows that the
 /// volume cannot be mounted, which lets its server start unsaved.
 async fn prepare_helper(arguments: &[String]) -> Result<(), ActionError> {
-    let output = kubectl::run_with_timeout(&mut kubectl::command(arguments), TIMEOUT).await?;
+    let output = kubectl_output(arguments, None).await?;
     if output.status.success() {
         return Ok(());
     }
@@ -191,7 +212,7 @@ async fn download(arguments: &[String], file: &Path) -> io::Result<()> {
         }
     };
     match output.status.code() {
-        Some(0 | EXIT_KILLED) => Ok(()),
+        Some(0) => Ok(()),
         _ => Err(kubectl::failure(&output)),
     }
 }

@@ -323,9 +323,9 @@ pub fn commands(view: &View, action: &Action) -> Vec<StepCommand> {
 pub fn kubectl_calls(view: &View, action: &Action) -> Vec<String> {
     (commands(view, action).into_iter())
         .filter_map(|command| match command {
-            StepCommand::Kubectl { arguments, .. } | StepCommand::PauseGitOps(arguments) => {
-                Some(arguments[2..].join(" "))
-            }
+            StepCommand::Kubectl { arguments, .. }
+            | StepCommand::KillAgent(arguments)
+            | StepCommand::PauseGitOps(arguments) => Some(arguments[2..].join(" ")),
             _ => None,
         })
         .collect()

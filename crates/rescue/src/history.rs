@@ -35,6 +35,8 @@ pub struct ActionError {
 /// The causes of failure that the rules distinguish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ActionErrorKind {
+    /// Consul's ACLs denied a request.
+    Denied,
     /// A join was rejected because of a gossip key mismatch.
     GossipKey,
     /// The connection to Kubernetes failed, or `kubectl` timed out. This says nothing about the
@@ -212,9 +214,26 @@ impl RescueHistory {
             .filter(move |attempt| attempt.action == *action)
     }
 
-    /// Whether `action` has used up its attempts.
+    /// Whether `action` has used up its attempts. A denial no longer counts once the rescue has
+    /// created a token.
     pub(super) fn is_exhausted(&self, action: &Action) -> bool {
-        self.attempts_for(action).count() >= MAX_ATTEMPTS
+        let token_created_at = self.token_created_at();
+        self.attempts_for(action)
+            .filter(|attempt| !(attempt.was_denied() && Some(attempt.at) <= token_created_at))
+            .count()
+            >= MAX_ATTEMPTS
+    }
+
+    /// When this run created a management token, if it has.
+    pub(super) fn token_created_at(&self) -> Option<Timestamp> {
+        let mut attempts = self.attempts_for(&Action::NewToken);
+        Some(attempts.find(|attempt| attempt.error.is_none())?.at)
+    }
+
+    /// Whether ACLs denied the last attempt at `action`.
+    pub(super) fn was_denied(&self, action: &Action) -> bool {
+        let last = self.attempts_for(action).next_back();
+        last.is_some_and(ActionAttempt::was_denied)
     }
 
     /// Whether the last attempt at `action` succeeded, and no server has reported a leader since.
@@ -250,6 +269,10 @@ impl RescueHistory {
 }
 
 impl ActionAttempt {
+    fn was_denied(&self) -> bool {
+        matches!(&self.error, Some(error) if error.kind == ActionErrorKind::Denied)
+    }
+
     /// Whether the action succeeded recently and may still take effect.
     pub(super) fn is_in_progress(&self, view: &View) -> bool {
         self.error.is_none() && view.is_within(self.action.settle_time(), self.at)

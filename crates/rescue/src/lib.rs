@@ -27,6 +27,7 @@ mod rules;
 mod run;
 mod signals;
 mod text;
+mod token;
 
 pub use action::{Action, Blocker, Consent, Loss, Needs, RescueStep};
 pub use history::{ActionError, ActionErrorKind, RescueHistory, RescueRequest};

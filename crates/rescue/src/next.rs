@@ -87,7 +87,7 @@ fn first_runnable_step(
     for step in &steps {
         if let Some(consent) = history.missing_consent(&step.loss) {
             let problem = format!("{}. It can lose: {}", step.reason, step.loss.text());
-            return Err(Blocker::needs_operator(problem, consent.advice()));
+            return Err(Blocker::needs_operator(problem, consent.advice(view)));
         }
     }
     let Some(step) = steps.into_iter().next() else {

@@ -11,13 +11,15 @@
 //!   server is started without saving it. A step that only joins servers or scales the StatefulSet
 //!   also continues without saving an unreadable disk.
 //! - The data on PVCs left over from a scale-down counts as stale, unless the survivor still lists
-//!   their servers as Raft peers or has an older disk than they do.
+//!   their servers as Raft peers, or has an older disk and the marker does not record that they
+//!   have left.
 //! - If an agent starts while its disk is unmounted and then crashes, `--lost` moves only the
 //!   directory of that start aside. The real disk is not fenced.
 //! - A voter outside the StatefulSet that is declared lost is only checked if it runs in a Pod that
 //!   the operator can list.
 //! - While a Pod is slow to start, no rollout is reverted, and only the disks in `--lost` are lost.
 
+mod denial;
 mod finish;
 mod force;
 mod full_disk;
@@ -83,16 +85,21 @@ pub fn plan(
 
 /// Returns the result of the first rule that applies.
 fn apply_rules(situation: &Situation) -> RuleResult {
-    let history = situation.history;
+    let (history, mut skipped) = (situation.history, Vec::new());
     for rule in RULES {
         let mut steps = rule(situation).map_err(|blocker| Blocker {
             manual_steps: prepend_saves(situation, blocker.manual_steps),
             ..blocker
         })?;
         // Skip optional steps that have used up their attempts. A required one blocks the rescue.
-        steps.retain(|step| is_required(step) || !history.is_exhausted(&step.action));
+        skipped.extend(steps.extract_if(.., |step| {
+            !is_required(step) && history.is_exhausted(&step.action)
+        }));
         let steps = prepend_saves(situation, steps);
         if let Some(step) = steps.iter().find(|step| history.is_exhausted(&step.action)) {
+            if history.was_denied(&step.action) {
+                return Err(denial::denial_blocker(situation.view, step));
+            }
             let last_error = history
                 .attempts_for(&step.action)
                 .rev()
@@ -114,7 +121,7 @@ fn apply_rules(situation: &Situation) -> RuleResult {
             return Ok(steps);
         }
     }
-    Ok(Vec::new())
+    denial::block_on_denial(situation, &skipped)
 }
 
 /// Whether later steps must not run unless this one takes effect.

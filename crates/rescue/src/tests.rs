@@ -216,7 +216,9 @@ fn kubectl_delete_is_non_interactive_where_supported() {
 fn synced_paths(action: &Action) -> String {
     let root = tempfile::tempdir().unwrap();
     let view = two_disks_lost();
-    let Some(StepCommand::Kubectl { arguments, .. }) = commands(&view, action).pop() else {
+    let Some(StepCommand::Kubectl { arguments, .. } | StepCommand::KillAgent(arguments)) =
+        commands(&view, action).pop()
+    else {
         panic!("{action:?}")
     };
     let script = arguments.iter().find(|it| it.starts_with("cd ")).unwrap();
@@ -261,6 +263,39 @@ fn changes_to_a_volume_are_synced_before_the_agent_is_stopped() {
         (Action::RemovePeersJson(name(0)), "raft/snapshots raft"),
     ] {
         assert_eq!(synced_paths(&action), expected, "{action:?}");
+    }
+}
+
+/// Any other command that exits with 137 was cut short, such as the one that unpacks a copy.
+#[test]
+fn only_commands_that_kill_the_agent_may_end_with_their_container() {
+    let merge = Action::MergeSplit {
+        servers: names(&[0]),
+        to_suspend: names(&[0]),
+        source: name(1),
+    };
+    let check = Action::CheckRecovery {
+        server: name(0),
+        lost: Vec::new(),
+    };
+    let waiting: ViewChange = |it| it.servers[0].lacks_agent = true;
+    #[rustfmt::skip]
+    let cases: [(_, ViewChange, &[bool]); 8] = [
+        (merge, |_| (), &[false, false, true]),
+        (snapshot_from_log_copy(), |_| (), &[false, false]),
+        (check, add_convene, &[false]),
+        (force_leader(0, &[1, 2]), add_convene, &[true]),
+        (force_leader(0, &[1, 2]), |_| (), &[true]),
+        (Action::Restart(names(&[0])), |_| (), &[true]),
+        (move_aside(0), |_| (), &[true]),
+        (move_aside(0), waiting, &[false]),
+    ];
+    for (action, change, expected) in cases {
+        let commands = commands(&changed(two_disks_lost(), change), &action);
+        let kills = commands
+            .iter()
+            .map(|it| matches!(it, StepCommand::KillAgent(_)));
+        assert_eq!(Vec::from_iter(kills), expected, "{action:?}");
     }
 }
 

@@ -197,7 +197,8 @@ fn command(command: &StepCommand) -> String {
                 .collect();
             return lines.join(" &&\n");
         }
-        StepCommand::PauseGitOps(arguments)
+        StepCommand::KillAgent(arguments)
+        | StepCommand::PauseGitOps(arguments)
         | StepCommand::PrepareHelper(arguments)
         | StepCommand::CleanUp(arguments) => {
             return kubectl(arguments, []);
@@ -227,6 +228,9 @@ fn command(command: &StepCommand) -> String {
         }
         StepCommand::CopyKeys { from, to } => {
             format!("{from}: GET /v1/operator/keyring, and POST each key to {to}")
+        }
+        StepCommand::BootstrapAcls { server } => {
+            format!("{server}: PUT /v1/acl/bootstrap, with your token as BootstrapSecret")
         }
         StepCommand::NewToken {
             server,

@@ -12,13 +12,12 @@
 //! Any other field that an earlier version did not write is read as unknown, and the code that uses
 //! the field must handle that case.
 
-use convene_kubernetes::ownership::marker_key;
+use convene_kubernetes::ownership::{MARKER_FORMAT, marker_key};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
 const FORMAT: &str = "format";
 const STATE_FORMAT: u32 = 2;
-const MARKER_FORMAT: &str = "3";
 /// The key under which [`read_marker`] returns format 1's `left_out`. It is never stored.
 pub const OUTDATED_IDS: &str = "outdated_ids";
 

@@ -2,6 +2,7 @@
 
 use super::{client, error, eventually, node_id, ok, rpc, started};
 use convene_consul::Error;
+use convene_consul::credentials::Secret;
 use convene_consul::http::acl::AclBootstrap;
 use convene_doctor::cluster::AgentState;
 use convene_doctor::cluster::DataCounts;
@@ -119,4 +120,28 @@ fn rescue_counts_data_and_resets_the_bootstrap() {
     fs::write(server.data.join("acl-bootstrap-reset"), index.to_string()).unwrap();
     let bootstrap = ok(async || anonymous.bootstrap_acls(DEADLINE).await);
     assert!(matches!(bootstrap, AclBootstrap::Token(_)));
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn only_a_new_cluster_asks_for_a_bootstrap_and_accepts_the_callers_token() {
+    let server = started("server", &["-server", "-bootstrap", ACLS]);
+    let query = |token| ok(async || AgentState::query(&client(&server, Some(token))).await);
+    server.until("the denial", || {
+        query(TOKEN).needs_acl_bootstrap.then_some(())
+    });
+    let bootstrap = async |token: &str| {
+        let token = Secret(token.to_owned());
+        client(&server, None).bootstrap_acls_with(&token).await
+    };
+    ok(async || bootstrap(TOKEN).await);
+    server.until("a write", || {
+        query(TOKEN).has_committed_write().then_some(())
+    });
+
+    let rejected = server.until("the denial", || {
+        Some(query(UNKNOWN_TOKEN)).filter(|it| it.is_write_denied)
+    });
+    assert!(!rejected.needs_acl_bootstrap);
+    assert!(error(async || bootstrap(UNKNOWN_TOKEN).await).is_denied());
 }

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 /// The request timeout, which includes forwarding to the leader.
 const TIMEOUT: Duration = Duration::from_secs(5);
+const BOOTSTRAP_PATH: &str = "/v1/acl/bootstrap";
 /// The ID of the built-in `global-management` policy, which grants all permissions.
 pub const MANAGEMENT_POLICY: &str = "00000000-0000-0000-0000-000000000001";
 
@@ -174,21 +175,29 @@ impl AgentClient {
 
     /// Bootstraps the ACL system to obtain the initial management token.
     pub async fn bootstrap_acls(&self, timeout: Duration) -> Result<AclBootstrap, Error> {
-        const PATH: &str = "/v1/acl/bootstrap";
         #[derive(Deserialize)]
         struct NewToken {
             #[serde(rename = "SecretID")]
             secret: String,
         }
-        match self.call(Method::PUT, PATH, timeout).await {
+        match self.call(Method::PUT, BOOTSTRAP_PATH, timeout).await {
             Ok(body) => {
-                let NewToken { secret } = parse(PATH, &body)?;
+                let NewToken { secret } = parse(BOOTSTRAP_PATH, &body)?;
                 Ok(AclBootstrap::Token(Secret(secret)))
             }
             Err(error) => reset_index(&error.to_string())
                 .map(AclBootstrap::ResetIndex)
                 .ok_or(error),
         }
+    }
+
+    /// Bootstraps the ACL system with `token` as the initial management token. Fails if ACLs were
+    /// already bootstrapped.
+    pub async fn bootstrap_acls_with(&self, token: &Secret) -> Result<(), Error> {
+        let body = json!({"BootstrapSecret": token.0});
+        self.call_as::<AclToken>(Method::PUT, BOOTSTRAP_PATH, token, Some(body))
+            .await
+            .map(drop)
     }
 
     /// Sends a request with `token` instead of the client's own.

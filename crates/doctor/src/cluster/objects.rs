@@ -24,6 +24,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::path::Path;
 
 /// The servers' StatefulSet, and the related objects that checks and commands need.
@@ -52,6 +53,8 @@ pub struct Objects {
     /// Whose data the ConfigMap with the cluster marker's name holds. `None` if it is missing or
     /// unreadable.
     pub marker_ownership: Option<MarkerOwnership>,
+    /// The UIDs of the PVCs whose servers have left the cluster, according to the cluster marker.
+    pub released_claims: BTreeSet<String>,
     // Only `doctor` collects the fields below.
     /// Whether another program's Lease is known to have the name of the restart lock.
     pub has_foreign_lock: bool,
@@ -116,6 +119,16 @@ impl Objects {
                 && phase == Some("Pending")
                 && storage_class(claim).is_some_and(|name| self.lacks_storage_class(name))
         })
+    }
+
+    /// Whether the cluster marker records that the server on this PVC has left the cluster, and has
+    /// not started since.
+    pub fn is_claim_released(&self, name: &str) -> bool {
+        let mut claims = self.claims.items_or_empty().iter();
+        let uid = claims
+            .find(|it| it.name_any() == name)
+            .and_then(ResourceExt::uid);
+        uid.is_some_and(|uid| self.released_claims.contains(&uid))
     }
 
     pub fn pod_labels(&self) -> Labels {

@@ -8,7 +8,7 @@ use super::redact::redact_kubelet_message;
 use crate::cluster::objects::Objects;
 use crate::cluster::other_pods::keep_if_relevant;
 use crate::cluster::{Claim, Known, RescueRecord, Rollout, Server, Storage, View};
-use convene_kubernetes::ownership::{MarkerOwnership, is_restart_lock};
+use convene_kubernetes::ownership::{MarkerOwnership, is_restart_lock, released_claims};
 use convene_kubernetes::pod::{has_terminated, is_terminating};
 use convene_kubernetes::stateful_set::{lock_name, marker_name, ordinals};
 use convene_kubernetes::{Error, Kube};
@@ -117,6 +117,9 @@ pub async fn read(kube: &Kube, mut view: View) -> Result<View, Error> {
             Err(_) if phase != Some("Running") => {}
             Err(error) => objects.consul_secure_log_error = Some(error.to_string()),
         }
+    }
+    if let Ok(Some(marker)) = &marker {
+        objects.released_claims = released_claims(marker);
     }
     let ownership = marker
         .ok()

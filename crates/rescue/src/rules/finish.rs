@@ -3,7 +3,7 @@
 use super::health::{SERF_FAILED, has_different_node_id, health_problems, replaced_voters};
 use super::situation::{RuleResult, Situation};
 use super::start::can_restart;
-use crate::action::{Action, Blocker, Loss, Milestone};
+use crate::action::{Action, Blocker, Loss, Milestone, RescueStep};
 use crate::history::ActionErrorKind;
 use convene_consul::quorum::is_majority;
 use convene_doctor::checks::servers_not_tracking_leader;
@@ -94,13 +94,8 @@ pub fn create_management_token(situation: &Situation) -> RuleResult {
                 .get()
                 .is_some_and(|agent| agent.is_write_denied)
     });
-    let has_token = situation.request.has_token
-        || situation
-            .history
-            .successes()
-            .any(|action| *action == Action::NewToken);
     if !is_denied
-        || has_token
+        || situation.has_token()
         || !(situation.history.has_milestone(Milestone::ForceLeader)
             || situation.history.has_milestone(Milestone::MergeSplit))
     {
@@ -133,13 +128,29 @@ pub fn resume_and_restore(situation: &Situation) -> RuleResult {
         ));
     }
     match &situation.request.restore {
-        Some(file) if !situation.history.has_restored() => Ok(vec![
-            Action::Restore
+        Some(file) if !situation.history.has_restored() => {
+            let restore = Action::Restore
                 .because(format!("restore {}", file.display()))
-                .loses(Loss::CurrentData),
-        ]),
+                .loses(Loss::CurrentData);
+            Ok(bootstrap_acls(situation)
+                .into_iter()
+                .chain([restore])
+                .collect())
+        }
         _ => Ok(Vec::new()),
     }
+}
+
+/// Returns the step that lets the operator's token authorize a restore into a new cluster, which
+/// has no tokens yet. Never resets ACLs that were already bootstrapped.
+fn bootstrap_acls(situation: &Situation) -> Option<RescueStep> {
+    let leader = situation.view.leader()?.agent.get()?;
+    (leader.needs_acl_bootstrap && situation.request.has_token).then(|| {
+        Action::BootstrapAcls.because(
+            "the new cluster has no management token: bootstrap its ACLs with your token, until \
+             the restore replaces them",
+        )
+    })
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! replacing its volume. Consul has no fencing of its own. If old disks come back and elect a
 //! leader, the forced leader follows it, and every write since the rescue is lost.
 
+use super::health::has_different_node_id;
 use super::merge_split::{require_restartable, require_space};
 use super::replay::{self, ReplayOutcome};
 use super::rollout::template_with_corrected_expect;
@@ -12,6 +13,7 @@ use super::situation::{
 };
 use super::start::{can_reach_disk, manual_scale_advice};
 use crate::action::{Action, Blocker, Loss, Needs, RescueStep};
+use crate::token::token_advice;
 use convene_consul::quorum::is_majority;
 use convene_consul::recovery::space_for_recovery;
 use convene_consul::survivors::{OldVolume, not_fenced_warning};
@@ -62,10 +64,7 @@ pub fn force_leader(situation: &Situation) -> RuleResult {
     require_restartable(chosen)?;
     if chosen.node_id.is_none() {
         let problem = format!("the node ID of {} is unknown", chosen.name);
-        return Err(Blocker::needs_operator(
-            problem,
-            "Set CONSUL_HTTP_TOKEN to a token with agent:read.",
-        ));
+        return Err(Blocker::needs_operator(problem, token_advice(view)));
     }
     let mut steps = fence_others(situation, chosen)?;
     let (replace_disk_steps, mut warning) = fence_unmounted(situation, chosen);
@@ -157,25 +156,43 @@ fn check_recovery(
     Some(Action::CheckRecovery { server, lost }.because(reason))
 }
 
-/// Fails if a voter outside the StatefulSet has a leader, even if it was declared lost. A forced
-/// leader would be the second one, and the writes to one of them would be lost.
+/// Fails if a voter outside the StatefulSet or its replacement has a leader, even if it was declared
+/// lost. A forced leader would be the second one, and the writes to one of them would be lost.
 fn require_no_working_voter(situation: &Situation, voters: &[Voter]) -> Result<(), Blocker> {
-    let pods: BTreeSet<_> = voters
-        .iter()
-        .filter_map(|voter| situation.view.working_pod_of(voter))
-        .map(|pod| format!("{}/{}", pod.namespace, pod.server.name))
-        .collect();
-    if pods.is_empty() {
-        return Ok(());
+    let (mut originals, mut replacements) = (BTreeSet::new(), BTreeSet::new());
+    for voter in voters {
+        if let Some(pod) = situation.view.working_pod_of(voter) {
+            let name = format!("{}/{}", pod.namespace, pod.server.name);
+            if has_different_node_id(&pod.server, voter.id.as_ref()) {
+                replacements.insert(name);
+            } else {
+                originals.insert(name);
+            }
+        }
     }
-    Err(Blocker::needs_operator(
-        format!(
-            "these voters outside the StatefulSet are not lost, and have a leader: {}",
-            Vec::from_iter(pods).join(", ")
-        ),
-        "Forcing a second leader would lose writes. Restore the network between these Pods and \
-         this StatefulSet's.",
-    ))
+    if !originals.is_empty() {
+        return Err(Blocker::needs_operator(
+            format!(
+                "these voters outside the StatefulSet are not lost, and have a leader: {}",
+                Vec::from_iter(originals).join(", ")
+            ),
+            "Forcing a second leader would lose writes. Restore the network between these Pods and \
+             this StatefulSet's.",
+        ));
+    }
+    if !replacements.is_empty() {
+        return Err(Blocker::needs_operator(
+            format!(
+                "these Pods have replaced voters outside the StatefulSet, and have new node IDs \
+                 and a leader: {}",
+                Vec::from_iter(replacements).join(", ")
+            ),
+            "Forcing a second leader would lose writes. Check their data. If they have formed a \
+             new cluster, save what you need from it, stop these Pods, and run the rescue again. \
+             Empty their data directories before they start again.",
+        ));
+    }
+    Ok(())
 }
 
 /// Fails if a voter may be alive elsewhere, or if a server may have joined while `chosen` was down.
@@ -186,10 +203,15 @@ fn require_all_accounted_for(
 ) -> Result<(), Blocker> {
     let view = situation.view;
     // A server that is outside the replica range and has no Pod matters only if its PVC is newer
-    // than the data of `chosen`, whose log may then not record that it joined.
+    // than the data of `chosen`, whose log may then not record that it joined. The marker can
+    // show that it has left again, but only convene keeps that record current.
     let first_start = chosen.disk.get().and_then(|disk| disk.first_start);
     situation.require_data_status_known(view.outside_replica_range.iter().filter(|server| {
-        server.state != PodState::Missing || server.claim().map(|claim| claim.created) > first_start
+        server.state != PodState::Missing
+            || server.claim().is_some_and(|claim| {
+                let has_left = chosen.uses_convene() && view.objects.is_claim_released(&claim.name);
+                Some(claim.created) > first_start && !has_left
+            })
     }))?;
     let unknown_voters: Vec<_> = voters
         .iter()

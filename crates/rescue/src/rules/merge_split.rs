@@ -5,6 +5,7 @@
 
 use super::situation::{RuleResult, Situation, server_names};
 use crate::action::{Action, Blocker, Consent, Loss, Needs};
+use crate::token::token_advice;
 use convene_doctor::checks::rescue_command;
 use convene_doctor::cluster::{DataCounts, RaftRole, Server, names};
 use k8s_openapi::jiff::SignedDuration;
@@ -18,11 +19,8 @@ pub fn merge_split(situation: &Situation) -> RuleResult {
             "cannot determine whether {} belongs to the same cluster as the others",
             server.name
         );
-        Blocker::needs_operator(
-            problem,
-            "Set CONSUL_HTTP_TOKEN to a token with operator:read.",
-        )
-        .with_timeout(SignedDuration::from_secs(30), Needs::Operator)
+        Blocker::needs_operator(problem, token_advice(view))
+            .with_timeout(SignedDuration::from_secs(30), Needs::Operator)
     })?;
     if clusters.len() < 2 {
         return Ok(Vec::new());

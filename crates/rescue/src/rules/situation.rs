@@ -3,6 +3,7 @@
 
 use crate::action::{Blocker, Loss, Needs, RescueStep};
 use crate::history::{RescueHistory, RescueRequest};
+use crate::token::token_advice;
 use convene_consul::quorum::is_majority;
 use convene_consul::survivors::newest;
 use convene_doctor::checks::known_cause;
@@ -61,6 +62,11 @@ impl<'a> Situation<'a> {
                 .view
                 .all_servers()
                 .all(|server| self.data(server) == ServerData::Lost)
+    }
+
+    /// Whether the operator has provided an ACL token, or the rescue has created one.
+    pub fn has_token(&self) -> bool {
+        self.request.has_token || self.history.token_created_at().is_some()
     }
 
     pub fn has_leader(&self) -> bool {
@@ -150,7 +156,7 @@ impl<'a> Situation<'a> {
                 "cannot determine which of {} has the newest data",
                 names(servers.iter().copied())
             );
-            Blocker::needs_operator(problem, "Set CONSUL_HTTP_TOKEN to a token with agent:read.")
+            Blocker::needs_operator(problem, token_advice(self.view))
                 .with_timeout(SignedDuration::from_secs(30), Needs::Operator)
         })
     }

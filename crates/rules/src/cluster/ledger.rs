@@ -280,7 +280,8 @@ impl Ledger<'_> {
     }
 
     /// Records that this server has left the cluster, and that its own Raft log contains the
-    /// removal. Unless `will_return` is set, its PVC is removed from the marker's owner references.
+    /// removal. Unless `will_return` is set, its PVC is removed from the marker's owner references,
+    /// which tells a rescue that the PVC is no longer needed.
     ///
     /// Not called if the leave failed: the server may then hold the latest data, so its PVC must
     /// remain an owner.

@@ -296,3 +296,23 @@ fn snapshot_is_sent_only_once() {
         assert_eq!(rescue.outcome(), expected);
     }
 }
+
+#[test]
+fn acls_are_bootstrapped_only_in_a_new_cluster_and_for_a_restore() {
+    type RescueChange = fn(&mut TestRescue);
+    #[rustfmt::skip]
+    let cases: [(_, RescueChange, _); 4] = [
+        ("a new cluster", |_| (), vec![Action::BootstrapAcls, Action::Restore]),
+        ("a wrong token", |it| agent(&mut it.view, 0).needs_acl_bootstrap = false, vec![Action::Restore]),
+        ("no token", |it| it.request.has_token = false, vec![Action::Restore]),
+        ("no restore", |it| it.request.restore = None, vec![]),
+    ];
+    for (case, change, expected) in cases {
+        let mut rescue = TestRescue::of(&healthy(3));
+        let leader = agent(&mut rescue.view, 0);
+        (leader.is_write_denied, leader.needs_acl_bootstrap) = (true, true);
+        (rescue.request.has_token, rescue.request.restore) = (true, Some("backup.snap".into()));
+        change(rescue.succeeded(save(&[0, 1, 2])));
+        assert_eq!(rescue.outcome(), Ok(expected), "{case}");
+    }
+}

@@ -181,6 +181,27 @@ fn servers_on_pvcs_of_an_earlier_cluster_are_not_started() {
 }
 
 #[test]
+fn pvc_of_a_server_that_has_left_is_ignored_until_it_starts_again() {
+    let mut view = changed(two_disks_lost_after_scaling_down_from(4), add_convene);
+    claim(&mut view.outside_replica_range[0]).created = ago(DAY);
+    let pvc = json!({"metadata": {"name": "data-consul-3", "uid": "pvc-3"}});
+    view.objects.claims = Known::Is(vec![typed(pvc)]);
+    view.objects.released_claims = ["pvc-3".to_owned()].into();
+    let has_pod: ViewChange = |it| it.outside_replica_range[0].state = PodState::NodeUnreachable;
+    let is_recreated: ViewChange =
+        |it| known(&mut it.objects.claims)[0].metadata.uid = Some("new".into());
+    #[rustfmt::skip]
+    assert_plans(&view, &[
+        ("it has left", |_| (), &[], Ok(vec![force_leader(0, &[1, 2, 3])])),
+        ("it has started again", |it| it.objects.released_claims.clear(), &[], Err(Needs::Operator)),
+        ("it has a Pod", has_pod, &[], Err(Needs::Operator)),
+        ("its PVC was recreated", is_recreated, &[], Err(Needs::Operator)),
+        ("convene was removed", |it| disk(it, 0).has_convene = false, &[], Err(Needs::Operator)),
+        ("it is a voter", |it| set_voters(agent(it, 0), &[0, 1, 2, 3]), &[], Ok(vec![Action::Scale(4)])),
+    ]);
+}
+
+#[test]
 fn insufficient_disk_space_blocks_the_plan() {
     let mut view = two_disks_lost();
     let survivor_disk = disk(&mut view, 0);

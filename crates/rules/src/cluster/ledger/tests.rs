@@ -4,6 +4,8 @@
 use super::*;
 use crate::cluster::marker::tests::{claim, marker_of_three};
 use crate::quorum::tests::{at, raft_peer};
+use convene_kubernetes::ownership::released_claims;
+use k8s_openapi::api::core::v1::ConfigMap;
 use std::sync::LazyLock;
 
 const THIS_SERVER: &str = "consul-server-0";
@@ -414,5 +416,28 @@ fn data_is_stale_after_a_leave_unless_its_own_log_has_the_removal() {
 
         ledger.left(will_return);
         assert_eq!(ledger.owners().len(), expected_owners);
+    }
+}
+
+/// `rescue` ignores a released PVC.
+#[test]
+fn pvc_is_released_from_a_completed_scale_down_until_its_server_starts_again() {
+    const SCALED_DOWN: LedgerChange = |it| _ = it.left(false);
+    #[rustfmt::skip]
+    let cases: [(_, &[LedgerChange], &[&str]); 7] = [
+        ("it is a member", &[], &[]),
+        ("its leave is unconfirmed", &[|it| _ = it.leave()], &[]),
+        ("it will return", &[|it| _ = it.left(true)], &[]),
+        ("it was scaled down", &[SCALED_DOWN], &["pvc-0"]),
+        ("it has started again", &[SCALED_DOWN, |it| _ = it.start(&agent_start())], &[]),
+        ("only its readiness was recorded", &[SCALED_DOWN, |it| _ = it.ready(&ReadyView::default())], &[]),
+        ("the owners were stripped", &[|it| it.marker_mut().owners.clear()], &[]),
+    ];
+    for (case, changes, expected) in cases {
+        let mut object = ConfigMap::from(&*member(changes).marker_mut());
+        assert_eq!(Vec::from_iter(released_claims(&object)), expected, "{case}");
+        // Earlier formats don't keep the PVCs current.
+        object.data.as_mut().unwrap().remove("format");
+        assert!(released_claims(&object).is_empty(), "{case}");
     }
 }

@@ -67,3 +67,15 @@ fn voter_is_not_given_up_while_its_pod_has_a_leader() {
 fn lost_flag_is_not_suggested_for_a_voter_that_has_a_leader() {
     assert!(!advice(&partitioned()).contains("--lost"));
 }
+
+/// The network is not the cause if the Pod has lost its disk and formed a new cluster.
+#[test]
+fn only_a_pod_with_a_new_node_id_is_to_be_stopped() {
+    for (node_id, expected) in [(Some(id(11)), true), (Some(id(1)), false), (None, false)] {
+        let mut view = partitioned();
+        view.external_servers[0].server.node_id = node_id;
+        let advice = advice(&view);
+        assert_eq!(advice.contains("stop these Pods"), expected, "{advice}");
+        assert_eq!(advice.contains("network"), !expected, "{advice}");
+    }
+}

@@ -1,0 +1,24 @@
+//! Tells the operator where to find an ACL token.
+
+use convene_doctor::cluster::View;
+use convene_doctor::kubectl::quoted;
+
+/// Asks for a management token, with the command that reads it if a known chart has stored one.
+pub fn token_advice(view: &View) -> String {
+    let advice = "Set CONSUL_HTTP_TOKEN to a management token, and run the rescue again.";
+    let secret = match view.name.strip_suffix("-server") {
+        Some(prefix) if view.objects.is_hashicorps_chart() => {
+            format!("{prefix}-bootstrap-acl-token")
+        }
+        _ if view.objects.consul_secure_pod.is_some() => "consul-management-acl".to_owned(),
+        _ => return advice.to_owned(),
+    };
+    let get = ["get", "secret", &secret, "-o", "jsonpath={.data.token}"];
+    let arguments = view.kubectl.arguments(&get);
+    let arguments: Vec<_> = arguments.iter().map(|word| quoted(word)).collect();
+    format!(
+        "{advice} The chart stores one in a Secret:\n   export CONSUL_HTTP_TOKEN=$(kubectl {} | \
+         base64 -d)",
+        arguments.join(" ")
+    )
+}
