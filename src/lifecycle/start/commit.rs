@@ -12,7 +12,7 @@ use crate::volume::{self, StateFile};
 use convene_report::{Failure, Reason};
 use convene_rules::cluster::ledger::AgentStart;
 use convene_rules::cluster::marker::MarkerStatus;
-use convene_rules::start::commit::{recheck, requires_marker_write, votes};
+use convene_rules::start::commit::{abandons_node_id, recheck, requires_marker_write, votes};
 use convene_rules::start::node_id::lost_id;
 use convene_rules::start::{Decision, StartFacts, StartPlan, wait};
 use convene_rules::volume::{PersistedState, SavedAccess};
@@ -27,7 +27,7 @@ pub(super) async fn record_start(
     facts: &StartFacts<'_>,
     address: &Advertised,
 ) -> Result<Decision, Failure> {
-    if !facts.volume.has_data && must_archive_remains(context, start)? {
+    if !facts.volume.has_data && must_archive_remains(context, start, facts)? {
         archive(&context.data)?;
     }
     let agent_start = AgentStart {
@@ -63,8 +63,12 @@ pub(super) async fn record_start(
 /// Whether a volume without a log must be archived, so that the server really starts empty. The
 /// rules allow no bootstrap if its Raft files include data. Another server's volume is dangerous
 /// even without those, because the agent would rejoin the members that `serf` lists.
-fn must_archive_remains(context: &Context, start: StartPlan) -> Result<bool, volume::Error> {
-    if start.archive {
+fn must_archive_remains(
+    context: &Context,
+    start: StartPlan,
+    facts: &StartFacts<'_>,
+) -> Result<bool, volume::Error> {
+    if start.archive || abandons_node_id(start, facts) {
         context.data.has_consul_state()
     } else {
         context.data.has_nonempty_raft_dir()

@@ -1,6 +1,6 @@
 //! Tests real servers that start on the volumes of an earlier cluster.
 
-use super::pods::rules;
+use super::pods::{node_id, rules};
 use std::fs;
 use support::command::consul_binary;
 use support::fake_agent::write_file;
@@ -55,11 +55,17 @@ fn leftover_volumes_wait_through_a_full_stop_and_join_once_emptied() {
     start(&mut servers[0], &consul, &options);
     servers[0].until_logged("Ready");
 
-    for server in &mut servers[1..] {
-        assert_eq!(rules(server), ["Bootstrap"]);
+    // The first emptied server must not bring its old node ID, which the other volume lists.
+    for number in [1, 2] {
+        let server = &mut servers[number];
         server.kill();
-        fs::remove_dir_all(server.data.join("raft")).unwrap();
         start(server, &consul, &options);
+        server.until_logged(WAITS);
+        assert_eq!(rules(server), ["Bootstrap"]);
+        let old_id = node_id(server);
+        fs::rename(server.data.join("raft"), server.data.join("raft.old")).unwrap();
+        server.until_logged("Ready");
+        assert_ne!(node_id(server), old_id);
     }
     until_voters(&servers[0], 3);
     for server in &servers {
@@ -107,7 +113,7 @@ fn removed_server_returns_although_its_saved_peers_are_stale() {
     }
     until_voters(&servers[0], 3);
     assert_eq!(servers[0].stop(), 0);
-    let id = super::pods::node_id(&servers[0]);
+    let id = node_id(&servers[0]);
     servers[1].until("the removal", || {
         let path = format!("/v1/operator/raft/peer?id={id}");
         support::http::request((servers[1].ip, 8500).into(), "DELETE", &path, "");

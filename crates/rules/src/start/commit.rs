@@ -13,6 +13,19 @@ pub fn votes(start: StartPlan, facts: &StartFacts<'_>) -> bool {
     }
 }
 
+/// Whether an empty volume may still have the node ID of earlier data, as when only its `raft`
+/// directory was removed, and must give it up. With that ID, this server would make the volumes of
+/// [its earlier cluster](super::other_cluster) look like those of its new one.
+///
+/// A marker assigns a new ID anyway. A server that takes its predecessor's vote needs the old ID, and
+/// one that has never been in a cluster may have an ID that the user has chosen.
+pub fn abandons_node_id(start: StartPlan, facts: &StartFacts<'_>) -> bool {
+    let was_in_cluster = facts.state().is_some_and(|state| state.in_cluster);
+    matches!(start.rule, Rule::Join | Rule::Bootstrap)
+        && facts.marker == MarkerStatus::Unused
+        && (was_in_cluster || facts.other_cluster_record.is_some())
+}
+
 /// Whether the marker must be written before the agent may start. False if the server keeps its
 /// data, or if the operator forced the start.
 pub fn requires_marker_write(start: StartPlan, facts: &StartFacts<'_>) -> bool {

@@ -16,7 +16,7 @@
 //! - to a leader that is known only from a Raft address, which another cluster may have reused.
 
 use super::StartFacts;
-use crate::discovery::{Peer, PeerView};
+use crate::discovery::PeerView;
 use convene_report::{Failure, Reason};
 
 /// Returns why this server waits, if the rule applies.
@@ -43,16 +43,16 @@ pub fn finding(facts: &StartFacts<'_>) -> Option<String> {
     if !may_apply(facts) || facts.stored_peers.is_empty() {
         return None;
     }
-    let (leader, view) = leaders(facts).next()?;
+    let view = leaders(facts).next()?;
     let own_peers: Vec<_> = (facts.stored_peers.iter())
         .map(|peer| peer.address.ip().to_string())
         .collect();
     let other_peers: Vec<_> = view.servers().iter().map(|it| &*it.node).collect();
     Some(format!(
-        "This volume's cluster had its servers at {}. The other cluster consists of {}, with leader {}",
+        "This volume's cluster had its servers at {}. The other cluster consists of {}, with its leader at {}",
         own_peers.join(", "),
         other_peers.join(", "),
-        leader.name
+        view.leader?.ip()
     ))
 }
 
@@ -62,7 +62,7 @@ fn may_apply(facts: &StartFacts<'_>) -> bool {
     let recorded_id = (facts.marker.marker()).and_then(|it| it.node_ids.get(facts.pod_name));
     let is_known =
         |id: &String| Some(id) == node_id || facts.stored_peers.iter().any(|peer| peer.id == *id);
-    let mut listed = leaders(facts).flat_map(|(_, view)| view.servers());
+    let mut listed = leaders(facts).flat_map(PeerView::servers);
     facts.volume.has_data
         && !facts.volume.has_peers_json
         && (recorded_id.is_none() || recorded_id != node_id)
@@ -70,10 +70,14 @@ fn may_apply(facts: &StartFacts<'_>) -> bool {
 }
 
 /// Returns the discovered servers that report themselves as the leader, and list their node IDs.
-fn leaders<'a>(facts: &'a StartFacts<'_>) -> impl Iterator<Item = (&'a Peer, &'a PeerView)> {
-    facts.discovery.peers_with_cluster().filter(|(peer, view)| {
-        peer.is_discovered
-            && view.leader.is_some_and(|leader| peer.is_at(leader.ip()))
-            && !view.servers().is_empty()
-    })
+fn leaders<'a>(facts: &'a StartFacts<'_>) -> impl Iterator<Item = &'a PeerView> {
+    facts
+        .discovery
+        .peers_with_cluster()
+        .filter(|(peer, view)| {
+            peer.is_discovered
+                && view.leader.is_some_and(|leader| peer.is_at(leader.ip()))
+                && !view.servers().is_empty()
+        })
+        .map(|(_, view)| view)
 }

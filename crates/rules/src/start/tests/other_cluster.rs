@@ -1,6 +1,7 @@
 //! The wait of a server whose volume has the data of another cluster.
 
 use super::*;
+use crate::start::commit::abandons_node_id;
 use crate::start::other_cluster::{finding, needs_stored_peers};
 
 fn stored_peer(id: &str, number: u8) -> RaftPeer {
@@ -131,4 +132,25 @@ fn log_is_scanned_only_if_a_leader_does_not_list_this_server() {
         node_id: Some("id-0"),
         ..leftover()
     }));
+}
+
+#[test]
+fn emptied_volume_gives_up_a_node_id_that_was_used_in_a_cluster() {
+    #[rustfmt::skip]
+    let cases: [(&str, Change, Rule, bool); 7] = [
+        ("it joins", |_| (), Rule::Join, true),
+        ("it forms a cluster", |_| (), Rule::Bootstrap, true),
+        ("it votes", |_| (), Rule::Vote, false),
+        ("it is forced", |_| (), Rule::StartNow, false),
+        ("a marker", |it| it.marker = formed_marker(), Rule::Join, false),
+        ("a new volume", |it| it.state = None, Rule::Join, false),
+        ("plain data that has waited", |it| (it.state, it.other_cluster_record) = (None, Some("")), Rule::Join, true),
+    ];
+    for (case, change, rule, expected) in cases {
+        let mut scenario = leftover();
+        scenario.has_data = false;
+        change(&mut scenario);
+        let abandons = scenario.with_facts(|facts| abandons_node_id(rule.start(), facts));
+        assert_eq!(abandons, expected, "{case}");
+    }
 }
