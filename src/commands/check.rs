@@ -192,8 +192,7 @@ async fn rejoin(resolved: Resolved) {
         warn!(reason = %Reason::DiscoveryFailed, failure, "could not find all servers");
     }
     if discovery.failures.is_empty()
-        && let Some(cause) =
-            wiring::diagnose(&context.config, &discovery, context.state().in_cluster).await
+        && let Some(cause) = wiring::diagnose(&context.config, &discovery, &context.state()).await
     {
         warn!(reason = %cause.reason, "{cause}");
     }

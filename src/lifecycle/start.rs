@@ -167,7 +167,7 @@ async fn prepare_server(
     }
     promotion::record_start(
         &context.data,
-        !address.has_stable_address && joins_as_non_voter(&facts, start, last_address),
+        joins_as_non_voter(&facts, start, last_address),
     );
     node_id::delete_unused_file(context)?;
     delete_one_shot_files(context)?;

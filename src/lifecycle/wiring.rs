@@ -21,6 +21,8 @@ use convene_kubernetes::stateful_set::{lock_name, marker_name};
 use convene_report::{Failure, Reason};
 use convene_rules::discovery::{Discovery, Peer, PeerStatus};
 use convene_rules::monitor::state::unauthorized_failure;
+use convene_rules::start::last_server_count;
+use convene_rules::volume::PersistedState;
 use futures_util::future::join_all;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::coordination::v1::Lease;
@@ -46,12 +48,39 @@ const OTHER_PORTS: [(&str, u16); 6] = [
 pub async fn diagnose(
     config: &Config,
     discovery: &Discovery,
-    was_in_cluster: bool,
+    state: &PersistedState,
 ) -> Option<Failure> {
-    match diagnose_discovery(config, discovery, was_in_cluster) {
+    let diagnosis = scaled_below_quorum(config, discovery, state)
+        .or_else(|| diagnose_discovery(config, discovery, state.in_cluster));
+    match diagnosis {
         None if config.is_server() => gossip_blocked(config, discovery).await,
         diagnosis => diagnosis,
     }
+}
+
+/// Reports a StatefulSet with too few replicas for its cluster's quorum, as after a scale to 0 and
+/// then to 1. Reports nothing if the cluster has a leader, or discovery may lead to other servers.
+pub fn scaled_below_quorum(
+    config: &Config,
+    discovery: &Discovery,
+    state: &PersistedState,
+) -> Option<Failure> {
+    let replicas = discovery.replicas.filter(|count| *count > 0)?;
+    let servers = last_server_count(state, config.identity())?;
+    if discovery.replicas_are_majority_of(servers)
+        || discovery.has_external_server
+        || !discovery.failures.is_empty()
+        || config.has_unresolved_joins()
+        || (discovery.peers_with_cluster()).any(|(_, view)| view.leader.is_some())
+    {
+        return None;
+    }
+    let message = format!(
+        "the cluster has {servers} servers, so a StatefulSet with replicas: {replicas} has no \
+         quorum. If you scaled it down while it was stopped, scale it to {servers}, wait until all \
+         servers are Ready, and then scale it down. Otherwise start the other servers"
+    );
+    Some(Failure::new(Reason::TooFewServers, message))
 }
 
 /// Diagnoses a server that has no leader from the result of discovery alone.
@@ -371,8 +400,8 @@ fn too_few_servers(
     let is_first_pod = config.ordinal().is_some_and(|ordinal| ordinal.number == 0);
     let fix = match discovery.replicas {
         Some(replicas) if replicas < expected => format!(
-            "The StatefulSet has only {replicas} replicas: scale it to {expected}, or set \
-             --expect={replicas}"
+            "The StatefulSet has only {replicas} replicas: scale it to {expected}, or start the \
+             servers outside it. Only if the cluster has no such servers, set --expect={replicas}"
         ),
         _ if found_count == 1 && is_first_pod => {
             "If this is the only Pod, set podManagementPolicy: \

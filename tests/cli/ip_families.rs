@@ -59,6 +59,41 @@ fn server_advertises_its_service_only_in_the_pods_ip_family() {
     }
 }
 
+#[test]
+fn server_advertises_its_service_only_if_gossip_admits_that_address() {
+    const FLAG: &str = "-serf-lan-allowed-cidrs";
+    let in_file = r#"-hcl=serf_lan_allowed_cidrs=["192.0.2.0/24"]"#;
+    for (flags, is_admitted) in [
+        (String::new(), true),
+        (format!("{FLAG}=192.0.2.0/24"), false),
+        (in_file.to_owned(), false),
+        (format!("{FLAG}=127.96.0.1/12 {FLAG}=192.0.2.0/24"), true),
+        (format!("{FLAG}=127.96.0.0/12 {in_file}"), true),
+    ] {
+        let (kubernetes, mut server) = single_server();
+        // A load balancer is not probed at an address that the server has had before.
+        let service = json!({
+            "spec": {"type": "LoadBalancer"},
+            "status": {"loadBalancer": {"ingress": [{"ip": "127.96.0.7"}]}},
+        });
+        kubernetes.apply("services/consul-server-0", service);
+        let state = json!({"advertise": "127.96.0.7", "outlives_pod": true, "in_cluster": true});
+        write_file(&server, "convene/state.json", state.to_string());
+        write_file(&server, "raft/raft.db", "data");
+        let mut command = agent(&server);
+        command.extend(flags.split_whitespace().map(str::to_owned));
+        assert_eq!(init(&mut server, &[], &command), 0);
+        let state = server.json("convene/state.json");
+        assert_eq!(state["outlives_pod"], is_admitted, "{flags}");
+        let advertised = &server.rendered_config()["advertise_addr"];
+        assert_eq!(*advertised == json!(server.ip), !is_admitted, "{flags}");
+        assert_eq!(
+            server.count("ServiceUnreachable"),
+            usize::from(!is_admitted)
+        );
+    }
+}
+
 /// Consul derives the IP family of virtual IPs from `bind_addr`.
 #[test]
 fn server_with_data_keeps_the_family_of_its_virtual_ips() {
@@ -90,9 +125,9 @@ fn dual_stack_server_advertises_the_family_that_it_binds() {
         ("", "-bind=::1 -advertise=V4", None, "V4"),
         ("V4", "-bind=::1", None, "::1"),
         ("V4", "-bind=::1", Some(("V4", false)), "::1"),
-        ("V4", "-bind=::1", Some(("V4", true)), "V4"),
+        ("V4", "-bind=::1", Some(("V4", true)), "::1"),
         ("V4 ::1", "-bind=::1", Some(("::1", false)), "::1"),
-        ("V4 ::1", "-bind=::1", Some(("V4", true)), "V4"),
+        ("V4 ::1", "-bind=::1", Some(("V4", true)), "::1"),
         ("::1 V4", "-bind=::", None, "V4"),
         ("::1 V4", "-bind=V4", None, "V4"),
     ];

@@ -55,6 +55,28 @@ fn only_a_scale_down_leaves_under_run_exec_and_init() {
     });
 }
 
+#[test]
+#[ignore = "needs consul"]
+fn server_waits_for_its_promotion_only_if_it_has_left() {
+    let consul = consul_binary();
+    let (kubernetes, mut servers) = installed::<3>("120s");
+    for server in &mut servers {
+        start_with(server, &consul, &[], &[ACLS]);
+    }
+    servers.iter().for_each(until_ready);
+    let server = &mut servers[2];
+    for (leave, must_wait) in [("auto", false), ("always", true)] {
+        let annotated = json!({"metadata": {"annotations": {"convene.dev/leave": leave}}});
+        kubernetes.apply(&format!("pods/{}", server.name), annotated);
+        delete(&kubernetes, server);
+        kubernetes.create_or_replace_pod(&server.name, server.ip);
+        start_with(server, &consul, &[], &[ACLS]);
+        server.until_leader();
+        let is_waiting = server.data.join("convene/promotion").exists();
+        assert_eq!(is_waiting, must_wait, "{leave}");
+    }
+}
+
 /// Without a state file, the hook must use the agent's command line to distinguish a Service
 /// address from a Pod IP.
 #[test]

@@ -15,9 +15,11 @@ pub use ports::{SERF_PORT, SERVER_PORT};
 use crate::credentials::{Secret, Tls};
 use crate::is_uuid;
 use clap::ValueEnum;
+use ipnet::IpNet;
 use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, Visitor};
 use serde_json::{Map, Value, json};
 use std::fmt;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 /// The default data directory of Consul's image.
@@ -85,6 +87,7 @@ const USED_SETTINGS: &[&str] = &[
     "retry_join",
     "retry_join_wan",
     "retry_max",
+    "serf_lan_allowed_cidrs",
     "server",
     "server_rejoin_age_max",
     "skip_leave_on_interrupt",
@@ -100,6 +103,7 @@ const USED_SETTINGS: &[&str] = &[
 const LIST_SETTINGS: &[&str] = &[
     "retry_join",
     "retry_join_wan",
+    "serf_lan_allowed_cidrs",
     "start_join",
     "start_join_wan",
     "watches",
@@ -267,6 +271,15 @@ impl AgentConfig {
             .map(str::trim)
             .filter(|entry| !entry.is_empty())
             .collect()
+    }
+
+    /// Whether `serf_lan_allowed_cidrs` admits a member at this address. An empty list admits all.
+    pub fn allows_gossip_with(&self, ip: IpAddr) -> bool {
+        let list = self.get("serf_lan_allowed_cidrs").and_then(Value::as_array);
+        let networks: Vec<IpNet> = (list.into_iter().flatten())
+            .filter_map(|entry| entry.as_str()?.trim().parse().ok())
+            .collect();
+        networks.is_empty() || networks.iter().any(|network| network.contains(&ip))
     }
 
     /// Whether a server without data bootstraps a single-server cluster without contacting any

@@ -164,10 +164,10 @@ reasons! {
     /// The agent has no leader, and convene found no server for it to join. To do: Correct
     /// `retry_join` or `--discover`, or start a server.
     NoServerFound => TryAgain,
-    /// Discovery works, but returns fewer servers than a new cluster needs. To do: Set
+    /// Discovery works, but returns fewer servers than a new cluster or the quorum needs. To do: Set
     /// `podManagementPolicy: Parallel`, look for Pending Pods, and make `--expect` match the
-    /// StatefulSet's replicas. If you have scaled up a single server, start that server, because it
-    /// has the data.
+    /// cluster's size. If you have scaled up a single server, start that server, because it has the
+    /// data. If you have scaled down a stopped cluster, first scale it to its old size.
     TooFewServers => TryAgain,
     /// Discovery returns other servers, but none of them responds at the server port. To do: Allow
     /// TCP port 8300 between the servers in your NetworkPolicy or firewall.
@@ -396,7 +396,7 @@ reasons! {
     ServiceUnknown => Unavailable,
     /// The server is unreachable through its per-Pod Service. To do: Compare the Service with
     /// `deploy/server/services.yaml`: ports, selector, `publishNotReadyAddresses`,
-    /// `ipFamilyPolicy`.
+    /// `ipFamilyPolicy`. Any `serf_lan_allowed_cidrs` must include its address.
     ServiceUnreachable => Unavailable,
     /// A server has been unreachable for three seconds, so the leader marked its Pod as not ready:
     /// see [a node dies](servers.md#a-node-dies). To do: Repair the server's node or the network.

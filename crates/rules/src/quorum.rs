@@ -232,6 +232,11 @@ impl Discovery {
         Some(quorum_size(self.replicas? as usize))
     }
 
+    /// Whether the StatefulSet is known to have enough replicas for a quorum of `servers`.
+    pub fn replicas_are_majority_of(&self, servers: u32) -> bool {
+        (self.replicas).is_some_and(|replicas| is_majority(replicas as usize, servers as usize))
+    }
+
     /// Whether a majority of the leader's voters reports that leader and satisfies `agrees`.
     pub fn majority_follows_leader(&self, agrees: impl Fn(&PeerView) -> bool) -> bool {
         self.leader().is_some_and(|(_, leaders_view, leader)| {

@@ -107,7 +107,7 @@ async fn diagnose_agent(
              a server, add -server to Consul's command",
         ));
     }
-    problems.extend(wiring::diagnose(config, discovery, state.in_cluster).await);
+    problems.extend(wiring::diagnose(config, discovery, state).await);
     problems
 }
 

@@ -95,7 +95,7 @@ impl Monitor {
         self.state().record_search(cluster_has_leader, has_joined);
         let cause = match leader_result {
             Ok(Some(_)) => None,
-            _ => wiring::diagnose(config, &discovery, context.state().in_cluster).await,
+            _ => wiring::diagnose(config, &discovery, &context.state()).await,
         };
         let failures = [hints(&discovery, config), discovery.failures].concat();
         let failures = failures.join("; ");

@@ -53,14 +53,11 @@ pub async fn find(
     if config.ordinal().is_none() || config.advertise() != Advertise::Auto {
         return Ok(without_service(config, Vec::new()));
     }
-    // A server that listens only on IPv6 may have advertised an IPv4 address. It keeps that address
-    // if, and only if, it has been part of a cluster with it.
-    let is_other_family = |ip: &IpAddr| config.listens_only_on_ipv6() && ip.is_ipv4();
-    let was_in_cluster = state.is_some_and(|state| state.in_cluster);
+    // A server that now listens only on IPv6 is unreachable at its last IPv4 address.
     let previous_ip = state
         .filter(|state| state.has_stable_address)
         .and_then(|state| state.advertise)
-        .filter(|ip| was_in_cluster || !is_other_family(ip));
+        .filter(|ip| ip.is_ipv6() || !config.listens_only_on_ipv6());
     let service = service_addresses(context, &context.kube, config.pod_name()).await;
     // A load balancer may not route back to its own backend, and kube-proxy learns of no new Pod
     // while the API is down.
@@ -92,8 +89,7 @@ pub async fn find(
             previous_ip.into_iter().collect()
         }
     };
-    let kept_ip = previous_ip.filter(|ip| is_other_family(ip) && service_ips.contains(ip));
-    let Some(ip) = kept_ip.or(service_ips.first().copied()) else {
+    let Some(&ip) = service_ips.first() else {
         return Ok(without_service(config, service_ips));
     };
     if ip.is_ipv6() != config.uses_ipv6() && previous_ip != Some(ip) {
@@ -101,6 +97,16 @@ pub async fn find(
             reason = %Reason::ServiceUnreachable, %ip,
             "the Service {0} has no address of the IP family that this server uses: advertising the \
              Pod's address instead. Set ipFamilyPolicy: PreferDualStack in that Service",
+            config.pod_name()
+        );
+        return Ok(without_service(config, service_ips));
+    }
+    if !config.agent().allows_gossip_with(ip) {
+        warn!(
+            reason = %Reason::ServiceUnreachable, %ip,
+            "serf_lan_allowed_cidrs excludes the address of the Service {}: advertising the Pod's \
+             address instead, so the server leaves the cluster at each restart. To use the \
+             Service, first add the Service network to that list on all agents",
             config.pod_name()
         );
         return Ok(without_service(config, service_ips));

@@ -10,6 +10,7 @@ use super::overrides::warn_about_overrides;
 use super::{UNWRITABLE_VOLUME_FIX, handle_unwritable_volume};
 use crate::lifecycle::context::Context;
 use crate::lifecycle::peers::hints;
+use crate::lifecycle::wiring::scaled_below_quorum;
 use crate::settings::{Config, Container};
 use crate::volume::RENDERED_CONFIG;
 use convene_network::dns::Host;
@@ -59,7 +60,9 @@ pub(super) async fn write_config(
     }
     // Finding no peers is expected for a single server. It is also normal for the first of several
     // servers, so log the hints at info level.
-    if config.is_server() && config.expect() != Some(1) {
+    if let Some(cause) = scaled_below_quorum(config, discovery, &context.state()) {
+        info!(reason = %cause.reason, "{cause}");
+    } else if config.is_server() && config.expect() != Some(1) {
         for hint in hints(discovery, config) {
             info!(reason = %Reason::NoServerFound, "{hint}");
         }

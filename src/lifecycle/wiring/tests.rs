@@ -3,6 +3,7 @@
 use super::*;
 use crate::settings::args::StartArgs;
 use crate::settings::tests::config_in_pod;
+use convene_consul::RaftPeer;
 use convene_rules::discovery::PeerView;
 use std::net::{IpAddr, TcpListener};
 
@@ -142,6 +143,35 @@ fn lost_quorum_is_not_a_wiring_mistake() {
 }
 
 #[test]
+fn replicas_below_the_quorum_are_reported_unless_servers_may_run_elsewhere() {
+    let peer = RaftPeer {
+        id: String::new(),
+        address: ([10, 0, 0, 1], 8300).into(),
+        voter: true,
+    };
+    let reason = |replicas, servers, change: fn(&mut Discovery)| {
+        let state = PersistedState {
+            raft_peers: Some(vec![peer.clone(); servers]),
+            ..PersistedState::default()
+        };
+        let mut discovery = discovery_with(&[]);
+        discovery.replicas = replicas;
+        change(&mut discovery);
+        scaled_below_quorum(&config("dns:consul"), &discovery, &state).map(|it| it.reason)
+    };
+    assert_eq!(reason(Some(1), 3, |_| ()), Some(Reason::TooFewServers));
+    assert_eq!(reason(Some(2), 5, |_| ()), Some(Reason::TooFewServers));
+    assert_eq!(reason(Some(2), 3, |_| ()), None);
+    assert_eq!(reason(Some(0), 3, |_| ()), None);
+    assert_eq!(reason(None, 3, |_| ()), None);
+    assert_eq!(reason(Some(1), 3, |it| it.has_external_server = true), None);
+    assert_eq!(
+        reason(Some(1), 3, |it| it.failures.push(String::new())),
+        None
+    );
+}
+
+#[test]
 fn correct_wiring_has_no_diagnosis() {
     for discovery in [
         discovery_with(&[NEW; 2]),
@@ -225,10 +255,11 @@ async fn gossip_is_unreachable_only_if_no_running_peer_accepts_a_connection() {
         ([PeerStatus::Empty, NEW], Some(Reason::GossipUnreachable)),
         ([PeerStatus::Empty, PeerStatus::Empty], None),
     ] {
+        let state = PersistedState::default();
         let diagnosis = diagnose(
             &config,
             &with_gossip_port(port, discovery_with(&statuses)),
-            false,
+            &state,
         )
         .await;
         assert_eq!(

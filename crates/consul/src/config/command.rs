@@ -295,7 +295,11 @@ impl AgentCommand {
     fn put_flags(&mut self, flags: &[Flag]) {
         for Flag { name, value } in flags {
             let value = match name.as_str() {
-                "join" | "join-wan" | "retry-join" | "retry-join-wan" => json!([value]),
+                "join"
+                | "join-wan"
+                | "retry-join"
+                | "retry-join-wan"
+                | "serf-lan-allowed-cidrs" => json!([value]),
                 _ => json!(value),
             };
             self.flags.put(&config_key(name), value.clone());

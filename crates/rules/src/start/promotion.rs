@@ -5,8 +5,7 @@
 //! not stop the next server before that. The delay must not apply:
 //!
 //! - to a server that kept its vote, or whose previous address is unknown although it has data;
-//! - in a new cluster or after a full restart, where no peer reports a leader;
-//! - to a server with a stable address, which keeps its vote in a rollout.
+//! - in a new cluster or after a full restart, where no peer reports a leader.
 
 use super::{StartFacts, StartPlan};
 use std::net::IpAddr;
