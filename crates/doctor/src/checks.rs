@@ -21,6 +21,7 @@ mod foreign;
 mod gossip_keys;
 mod host_path;
 mod identity;
+mod join_targets;
 mod liveness;
 mod log_search;
 mod logs;

@@ -44,6 +44,25 @@ pub fn cluster_ips(service: &Service) -> BTreeSet<IpAddr> {
     ips.filter_map(|ip| ip.parse().ok()).collect()
 }
 
+/// Returns a Service's cluster IPs, its external IPs and those of its load balancer.
+pub fn addresses_of_service(service: &Service) -> Vec<IpAddr> {
+    let external = service
+        .spec
+        .iter()
+        .flat_map(|spec| spec.external_ips.iter().flatten());
+    let balanced = service
+        .status
+        .iter()
+        .filter_map(|status| status.load_balancer.as_ref()?.ingress.as_ref())
+        .flatten()
+        .filter_map(|ingress| ingress.ip.as_ref());
+    external
+        .chain(balanced)
+        .filter_map(|ip| ip.parse().ok())
+        .chain(cluster_ips(service))
+        .collect()
+}
+
 pub fn is_headless(service: &Service) -> bool {
     let spec = service.spec.as_ref();
     spec.and_then(|spec| spec.cluster_ip.as_deref()) == Some("None")

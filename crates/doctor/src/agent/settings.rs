@@ -40,6 +40,8 @@ pub struct Settings {
     pub node_id: Option<String>,
     pub advertise: Option<IpAddr>,
     pub advertise_wan: Option<IpAddr>,
+    /// The entries of `retry_join`, except for the arguments of cloud auto-join, which can be secret.
+    pub joins: Vec<String>,
     /// Whether the server bootstraps a single-server cluster if it has no data.
     pub bootstraps_alone: bool,
     /// Whether `acl.tokens.default` is set, which applies to requests without a token.
@@ -132,6 +134,9 @@ impl Settings {
             node_id: config.node_id(),
             advertise: config.text("advertise_addr").and_then(|ip| ip.parse().ok()),
             advertise_wan: (config.text("advertise_addr_wan")).and_then(|ip| ip.parse().ok()),
+            joins: (config.joins().into_iter())
+                .map(|it| if it.contains('=') { "provider=" } else { it }.to_owned())
+                .collect(),
             bootstraps_alone: config.bootstraps_alone(),
             has_default_token: config.has_default_token(),
             read_limit_obstacle: Obstacle::in_config(config, &AgentConfig::default()),

@@ -3,6 +3,7 @@
 use super::check::Finding;
 use super::clients::client_count;
 use super::commands;
+use super::join_targets::other_join_targets;
 use super::log_search::{last_errors, server_join_error};
 use super::pods::blocks_rollout;
 use super::setup::{has_stable_addresses, lacks_token, per_pod_service};
@@ -166,34 +167,8 @@ pub fn not_bootstrapped(view: &View) -> Option<Finding> {
         return None;
     }
     let replicas = view.servers.len();
-    // Check convene's `--expect` first, since it overrides Consul's `-bootstrap-expect`.
-    let manifest = view.objects.agent();
-    if let Some(expect) = manifest.convene().expect
-        && expect as usize > replicas
-    {
-        return Some(Finding::for_stateful_set(
-            view,
-            format!("--expect waits for {expect} servers, but there are only {replicas}"),
-            format!(
-                "set --expect={replicas} for convene and delete the waiting Pods, or set \
-                     replicas: {expect}"
-            ),
-        ));
-    }
-    let expect = manifest.flag("bootstrap-expect");
-    if let Some(expect) =
-        expect.filter(|value| value.parse().is_ok_and(|value: usize| value > replicas))
-    {
-        let patch = commands::replace_flag(
-            view,
-            &format!("-bootstrap-expect={expect}"),
-            &[&format!("-bootstrap-expect={replicas}")],
-        );
-        return Some(Finding::for_stateful_set(
-            view,
-            format!("-bootstrap-expect waits for {expect} servers, but there are only {replicas}"),
-            commands::helm_fix_or(view, &format!("server.bootstrapExpect: {replicas}"), patch),
-        ));
+    if let Some(finding) = expects_too_many(view, server) {
+        return Some(finding);
     }
     let error = server_join_error(view, |line| LogPattern::JoinFailed.matches(line));
     let (reachable, error) = (view.agents().count(), error.unwrap_or_default());
@@ -215,6 +190,47 @@ pub fn not_bootstrapped(view: &View) -> Option<Finding> {
         format!("{reachable} of {replicas} servers are reachable. {error}"),
         advice![hint, commands::logs(view, &server.name)],
     ))
+}
+
+/// Finds servers that wait for more servers than the StatefulSet has. A lower number is advised only
+/// if they join no others, because each StatefulSet would otherwise form its own cluster.
+fn expects_too_many(view: &View, server: &Server) -> Option<Finding> {
+    let (manifest, replicas) = (view.objects.agent(), view.servers.len());
+    // convene's `--expect` overrides Consul's `-bootstrap-expect`.
+    let (flag, expect) = match manifest.convene().expect {
+        Some(expect) => ("--expect", expect as usize),
+        None => (
+            "-bootstrap-expect",
+            manifest.flag("bootstrap-expect")?.parse().ok()?,
+        ),
+    };
+    if expect <= replicas {
+        return None;
+    }
+    let mut details = format!("{flag} waits for {expect} servers, but there are only {replicas}");
+    let targets = other_join_targets(view, server).join(", ");
+    if !targets.is_empty() {
+        details += &format!("\nthey also join {targets}");
+    }
+    let are_targets_known = manifest.has_all_config || server.disk.get().is_some();
+    let fix = if !targets.is_empty() || !are_targets_known {
+        format!(
+            "start the other servers of the cluster, and make sure that they are reachable. If it has \
+             none, set replicas: {expect}"
+        )
+        .into()
+    } else if flag == "--expect" {
+        format!(
+            "set --expect={replicas} for convene and delete the waiting Pods, or set replicas: \
+             {expect}"
+        )
+        .into()
+    } else {
+        let (old, new) = (format!("{flag}={expect}"), format!("{flag}={replicas}"));
+        let patch = commands::replace_flag(view, &old, &[&new]);
+        commands::helm_fix_or(view, &format!("server.bootstrapExpect: {replicas}"), patch)
+    };
+    Some(Finding::for_stateful_set(view, details, fix))
 }
 
 /// Whether servers without convene, which would join them, are in separate gossip pools.

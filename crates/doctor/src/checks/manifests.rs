@@ -3,7 +3,7 @@
 
 use super::check::Finding;
 use super::commands::{self, UPDATE_MANIFEST_HINT};
-use super::setup::required_dns_service;
+use super::setup::{is_plain, required_dns_service};
 use crate::cluster::View;
 use convene_pod::budget::{only_stateful_pods, selects_pod};
 use convene_pod::checks::{self, needs_leader};
@@ -123,11 +123,11 @@ pub fn readiness_probe(view: &View) -> Option<Finding> {
 /// Whether a rollout needs no `minReadySeconds`.
 ///
 /// With convene, that holds regardless of the probe: each server delays its shutdown until the
-/// previously restarted server is a voter again. A cluster marker shows that the servers use
-/// convene. If it is unknown whether the marker exists, assume that they do.
+/// previously restarted server is a voter again. A cluster marker shows that convene has its
+/// Role. If it is unknown whether the marker exists, assume that it does.
 fn is_rollout_safe(view: &View) -> bool {
     checks::checks_voter(&view.objects.container().readiness_probe)
-        || view.has_marker != Some(false)
+        || view.has_marker != Some(false) && !is_plain(view)
 }
 
 /// Does not fire where [`readiness_probe`] would advise setting the field again.
@@ -184,7 +184,7 @@ pub fn cpu_limit(view: &View) -> Option<Finding> {
     let mut consul = containers.filter(|container| container.name == view.objects.container().name);
     consul.find_map(|container| checks::cpu_limit(container, cluster_size(view)))?;
     let patch = commands::patch_container(view, "resources", &json!({"limits": {"cpu": "2"}}));
-    let fix = commands::helm_fix_or(view, "server.resources.limits.cpu: null", patch);
+    let fix = commands::helm_fix_or(view, "server.resources.limits.cpu: 1", patch);
     Some(Finding::for_stateful_set(view, "", fix))
 }
 

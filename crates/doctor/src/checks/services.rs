@@ -4,7 +4,7 @@ use super::check::Finding;
 use super::commands;
 use super::exposure::target_port;
 use super::manifests::has_multiple_servers;
-use super::setup::{self, has_stable_addresses, per_pod_service};
+use super::setup::{self, TOKEN_SECRET, has_stable_addresses, per_pod_service};
 use crate::cluster::{Server, View};
 use convene_kubernetes::pod::{addresses, is_terminating};
 use convene_pod::discovery::{cluster_ips, is_headless, publishes_not_ready, service_selects};
@@ -70,6 +70,17 @@ pub fn server_service(view: &View) -> Option<Finding> {
                 commands::publish_not_ready(view, &format!("service/{}", server.name)),
             )
         })
+    })
+}
+
+/// Finds servers whose per-Pod Service was deleted, as by `kubectl apply --prune`.
+pub fn deleted_service(view: &View) -> Option<Finding> {
+    Finding::per_server(view, "pod", |server| {
+        let address = server.lost_service_address()?;
+        let fix = "restart no server. Recreate the Service of each, with the address above as its \
+                   spec.clusterIP. For your own manifest, convene inject --pod-services=true \
+                   prints these Services";
+        Some((format!("advertises {address}"), fix.into()))
     })
 }
 
@@ -245,24 +256,29 @@ pub(super) fn add_convene_advice(view: &View) -> Advice {
             "run the servers with convene, so that each leaves the cluster safely before its \
              address changes. Use this command as the post-renderer of the Helm release: \
              docs/hashicorp-chart.md#add-convene-with-a-post-renderer",
-            "--pod-services=false",
+            "",
         )
     } else if is_federated_over_pod_ips(view) {
         (
             "run the servers with convene, but without per-Pod Services, whose ClusterIPs the \
              other datacenters cannot reach: docs/statefulset.md",
-            "--pod-services=false FILE",
+            " --pod-services=false FILE",
         )
     } else {
         (
-            "run the servers with convene, and give each a per-Pod Service. This adds both to \
-             your manifest: docs/statefulset.md",
-            "FILE",
+            "run the servers with convene. This adds it to your manifest, usually with a per-Pod \
+             Service for each server: docs/statefulset.md",
+            " FILE",
         )
+    };
+    let token = if setup::needs_token(view) {
+        &format!(" --token-secret={TOKEN_SECRET}")
+    } else {
+        ""
     };
     advice![
         prose,
-        Advice::example(format!("convene inject {arguments}"))
+        Advice::example(format!("convene inject{token}{arguments}"))
     ]
 }
 
@@ -328,6 +344,14 @@ pub(super) mod tests {
         ),
         (
             "ServerService",
+            |view| {
+                advertise_per_pod_service(view);
+                view.servers[1].service = Known::Is(None);
+            },
+            advertise_per_pod_service,
+        ),
+        (
+            "ServerService",
             |view| advertise_own_service(view, json!({})),
             |view| advertise_own_service(view, json!({"publishNotReadyAddresses": true})),
         ),
@@ -375,6 +399,38 @@ pub(super) mod tests {
     fn set_service_ip(view: &mut View, address: &str) {
         let spec = json!({"clusterIP": address, "clusterIPs": [address]});
         patch_service(&mut view.servers[1].service, json!({ "spec": spec }));
+    }
+
+    fn advertise_per_pod_service(view: &mut View) {
+        set_service_ip(view, "10.96.0.7");
+        view.servers[1].addresses.insert(0, [10, 96, 0, 7].into());
+        agents(view).for_each(|it| it.peers[1] = "10.96.0.7:8300".parse().unwrap());
+        (disk(view, 1).has_convene, disk(view, 1).advertises_service) = (true, true);
+    }
+
+    #[test]
+    fn address_without_a_service_costs_the_failure_tolerance() {
+        let ingress = json!({"status": {"loadBalancer": {"ingress": [{"ip": "10.96.0.7"}]}}});
+        let mut view = changed(example_cluster(3), advertise_per_pod_service);
+        assert_eq!(view.failure_tolerance(), Some(1));
+        set_service_ip(&mut view, "10.96.0.8");
+        assert_eq!(view.failure_tolerance(), Some(0));
+        patch_service(&mut view.servers[1].service, ingress);
+        assert_eq!(view.failure_tolerance(), Some(1));
+        view.servers[1].service = Known::default();
+        assert_eq!(view.failure_tolerance(), Some(1));
+        // The user's config sets this address.
+        view.servers[1].service = Known::Is(None);
+        disk(&mut view, 1).advertises_service = false;
+        assert_eq!(view.failure_tolerance(), Some(1));
+    }
+
+    #[test]
+    fn inject_command_has_a_token_only_with_acls() {
+        let mut view = changed(example_cluster(3), remove_convene);
+        assert!(!advises(&view, "--token-secret"));
+        enable_acls(&mut view);
+        assert!(advises(&view, "--token-secret"));
     }
 
     fn set_pre_stop_hook(view: &mut View, command: &str) {

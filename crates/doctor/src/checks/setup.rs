@@ -13,7 +13,7 @@ use kube::ResourceExt;
 use serde_json::{Map, json};
 
 /// The name that the suggested fix uses for the token's Secret and volume.
-const TOKEN_SECRET: &str = "convene-token";
+pub const TOKEN_SECRET: &str = "convene-token";
 /// The default of `--grace-period`, in seconds. It is long enough for a server to leave the
 /// cluster.
 const DEFAULT_GRACE_PERIOD_S: u64 = 30;
@@ -27,6 +27,29 @@ pub fn convene_handles_shutdown(agent: &Agent) -> bool {
         // Assume that a hook that runs a script file calls `convene leave`.
         Form::Exec | Form::Init => hook.calls_convene("leave") || hook.script_file().is_some(),
     }
+}
+
+/// Whether neither the Pod template nor any server is known to have convene.
+pub fn is_plain(view: &View) -> bool {
+    view.objects.agent().form == Form::Plain && !view.servers.iter().any(Server::uses_convene)
+}
+
+/// Finds a cluster marker whose servers run without convene. It must see into a container, since an
+/// image may start convene although the manifest does not show that.
+pub fn convene_removed(view: &View) -> Option<Finding> {
+    let is_inspected = view.servers.iter().any(|it| it.disk.get().is_some());
+    let guide = if view.objects.is_hashicorps_chart() {
+        "upgrade the release with the post-renderer again: \
+         docs/hashicorp-chart.md#add-convene-with-a-post-renderer"
+    } else {
+        "apply the manifest that has convene again"
+    };
+    let fix = advice![
+        format!("if that was an accident, {guide}"),
+        "otherwise finish the removal, which deletes the marker: docs/remove.md"
+    ];
+    (view.has_marker == Some(true) && is_inspected && is_plain(view))
+        .then(|| Finding::for_stateful_set(view, "", fix))
 }
 
 /// Returns the names of Consul's and convene's environment variables that `envFrom` may have set,
@@ -159,6 +182,12 @@ fn assumed_grace_period(agent: &Agent) -> Option<u64> {
     }
 }
 
+/// Whether ACLs deny requests without a token.
+pub fn needs_token(view: &View) -> bool {
+    view.agents()
+        .any(|(server, agent)| agent.needs_token() && !server.settings.has_default_token)
+}
+
 /// Whether Consul has ACLs, and convene is known to have no token.
 pub fn lacks_token(view: &View) -> bool {
     let manifest = view.objects.agent();
@@ -169,13 +198,10 @@ pub fn lacks_token(view: &View) -> bool {
     if manifest.form == Form::Plain || reads_charts_token {
         return false;
     }
-    let needs_token = view
-        .agents()
-        .any(|(server, agent)| agent.needs_token() && !server.settings.has_default_token);
     let Some(env_from_names) = env_from_variable_names(view) else {
         return false;
     };
-    needs_token
+    needs_token(view)
         && !manifest.has_token(env_from_names)
         && !checks::may_get_token_from_script(&manifest)
 }

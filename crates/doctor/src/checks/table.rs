@@ -8,8 +8,7 @@ use super::{
     wrong_answers, zones,
 };
 use crate::cluster::slow::SETTLE_TIME;
-use crate::cluster::{Server, View, WriteAvailability};
-use convene_pod::Form;
+use crate::cluster::{View, WriteAvailability};
 use convene_report::Advice;
 use convene_report::sort::{sort_by, sort_by_key};
 
@@ -174,6 +173,9 @@ checks! {
         "The probes use a port that `convene run` does not listen on.";
     ServerService Error Related [Services] services::server_service,
         "A server is unreachable through its per-Pod Service.";
+    ServerService Error Related [Services, ContainerFiles, Agents] services::deleted_service,
+        "A server advertises an address that its per-Pod Service no longer has, so its peers cannot \
+         open new connections to it. The next restart or election can end all writes.";
     BootstrapForced Error Related [] setup::bootstrap_forced,
         "The agent has `-bootstrap` or `-bootstrap-expect=1`, which `convene init` cannot \
          override. A server with an empty disk would bootstrap a second cluster, so it cannot \
@@ -213,6 +215,9 @@ checks! {
     Unprotected Warning Related [Events] pods::unprotected,
         "convene could not read a server's configuration, so it started the agent unchanged and \
          does not protect this server during startup or shutdown.";
+    ConveneRemoved Warning NotUrgent [Marker, ContainerFiles] setup::convene_removed,
+        "The servers have a cluster marker, but no longer run convene, as after a `helm upgrade` \
+         without the post-renderer.";
     VariableIgnored Warning Related [Variables] setup::variable_ignored,
         "Some environment variables have no effect, because only the Consul image's entrypoint \
          reads them, and the container's command bypasses it.";
@@ -314,6 +319,7 @@ checks! {
          cannot read their own Pods, so they cannot tell a restart from a scale-down.";
     ServerAddress Warning NotUrgent [Services] services::server_address,
         "A server gets a new IP address on every restart, which changes the Raft configuration.",
+        explained_by [ServerService],
         resolved_by_inject = true;
     ServiceNotAdvertised Warning NotUrgent [Services, Agents] services::service_not_advertised,
         "A server has a per-Pod Service but advertises its Pod IP, so it leaves the cluster on \
@@ -481,12 +487,10 @@ pub fn examine(view: &View) -> DoctorReport {
 /// Returns the advice to run `inject`, if that resolves any of the findings. Never for servers that
 /// have convene, or that accept no writes, since `inject` takes a rollout.
 fn inject_advice(view: &View, findings: &[(&Check, Finding)]) -> Option<Advice> {
-    let is_plain =
-        view.objects.agent().form == Form::Plain && !view.servers.iter().any(Server::uses_convene);
     let helps = findings
         .iter()
         .any(|(check, _)| check.is_resolved_by_inject);
-    (is_plain && helps && view.writes() != WriteAvailability::Refused)
+    (setup::is_plain(view) && helps && view.writes() != WriteAvailability::Refused)
         .then(|| services::add_convene_advice(view))
 }
 

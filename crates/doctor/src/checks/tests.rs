@@ -293,8 +293,9 @@ fn fixes_for_hashicorps_chart_use_helm_values() {
             .unwrap()
     };
     for (reason, expected) in [
-        ("CpuLimit", "server.resources.limits.cpu"),
-        ("ServerAddress", "--pod-services=false"),
+        // With `null`, every later `helm upgrade --reuse-values` fails.
+        ("CpuLimit", "server.resources.limits.cpu: 1"),
+        ("ServerAddress", "hashicorp-chart.md"),
         // HashiCorp's chart has no setting for probes.
         ("ReadinessProbe", "kubectl"),
     ] {
@@ -350,6 +351,22 @@ fn hashicorps_chart_with_convene_needs_its_probe_only_with_per_pod_services() {
     }
     assert_eq!(reported_checks(&view), ["ReadinessProbe", "CpuLimit"]);
     assert!(advises(&view, "hashicorp-chart.md#move-from"));
+}
+
+#[test]
+fn leftover_marker_is_no_proof_of_convene() {
+    let mut view = hashicorp_chart_cluster();
+    view.has_marker = Some(true);
+    let expected = [
+        "ConveneRemoved",
+        "ReadinessProbe",
+        "ServerAddress",
+        "CpuLimit",
+    ];
+    assert_eq!(reported_checks(&view), expected);
+    // The image starts convene, or the removal is in progress.
+    disk(&mut view, 0).has_convene = true;
+    assert_eq!(reported_checks(&view), expected[2..]);
 }
 
 #[test]

@@ -286,11 +286,16 @@ impl View {
 
     /// Returns the failure tolerance: how many more servers can fail without losing quorum.
     pub fn failure_tolerance(&self) -> Option<usize> {
-        let healthy = self
+        let healthy: Vec<_> = self
             .all_servers()
             .filter(|server| self.votes(server) && !server.is_not_persisting())
-            .count();
-        healthy.checked_sub(quorum_size(self.voters().len()))
+            .collect();
+        let spare = healthy
+            .len()
+            .checked_sub(quorum_size(self.voters().len()))?;
+        // A new leader could not connect to these.
+        let unreachable = healthy.iter().filter_map(|it| it.lost_service_address());
+        Some(spare.saturating_sub(unreachable.count()))
     }
 
     /// Whether a server has data that the leader lacks: its log is newer or longer, or equally long

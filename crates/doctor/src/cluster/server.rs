@@ -11,8 +11,9 @@ use convene_consul::recovery::WAL_SEGMENT_SIZE;
 use convene_consul::recovery::memory::ContainerMemory;
 use convene_consul::serf_snapshot::KnownMembers;
 use convene_kubernetes::LogLine;
-use convene_kubernetes::pod::is_terminating;
+use convene_kubernetes::pod::{addresses, is_terminating};
 use convene_network::certificate::Unsupported;
+use convene_pod::discovery::addresses_of_service;
 use k8s_openapi::api::core::v1::{Event, Pod, Service};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use std::net::IpAddr;
@@ -176,6 +177,8 @@ pub struct DiskState {
     pub has_peers_json: bool,
     /// Whether convene starts this server.
     pub has_convene: bool,
+    /// Whether convene last started this server at the address of its per-Pod Service.
+    pub advertises_service: bool,
     pub node_id: Option<String>,
     /// When the file `node-id` was written, at the first start on this disk.
     pub first_start: Option<Timestamp>,
@@ -289,6 +292,21 @@ impl Server {
 
     pub fn uses_convene(&self) -> bool {
         self.disk.get().is_some_and(|disk| disk.has_convene)
+    }
+
+    /// Returns the address that the running agent advertises, if its per-Pod Service no longer has
+    /// it. The peers then reach the server only over connections that are still open.
+    pub fn lost_service_address(&self) -> Option<IpAddr> {
+        let (pod, service) = (self.pod.as_ref()?, self.service.get()?);
+        let advertised = *self.addresses.first()?;
+        let is_lost = self.uses_convene()
+            && self.disk.get()?.advertises_service
+            && self.agent.get().is_some()
+            && !addresses(pod).contains(&advertised)
+            && !service
+                .iter()
+                .any(|it| addresses_of_service(it).contains(&advertised));
+        is_lost.then_some(advertised)
     }
 
     /// Whether the agent encrypts its gossip. `None` if its files are unknown.

@@ -9,7 +9,7 @@ use crate::kubectl::Kubectl;
 use convene_kubernetes::pod::{addresses, has_terminated};
 use convene_kubernetes::{Error, Kube};
 use convene_pod::checks::needs_leader;
-use convene_pod::discovery::{cluster_ips, service_selects};
+use convene_pod::discovery::{addresses_of_service, service_selects};
 use convene_pod::{Agent, Form, Role, running_containers, runs_consul};
 use futures_util::future::join_all;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
@@ -81,25 +81,6 @@ fn empty_if_forbidden<K>(list: Result<Vec<K>, Error>) -> Result<Vec<K>, Error> {
         Err(error) if error.is_forbidden() => Ok(Vec::new()),
         list => list,
     }
-}
-
-/// Returns a Service's cluster IPs, its external IPs and those of its load balancer.
-fn addresses_of_service(service: &Service) -> Vec<IpAddr> {
-    let external = service
-        .spec
-        .iter()
-        .flat_map(|spec| spec.external_ips.iter().flatten());
-    let balanced = service
-        .status
-        .iter()
-        .filter_map(|status| status.load_balancer.as_ref()?.ingress.as_ref())
-        .flatten()
-        .filter_map(|ingress| ingress.ip.as_ref());
-    external
-        .chain(balanced)
-        .filter_map(|ip| ip.parse().ok())
-        .chain(cluster_ips(service))
-        .collect()
 }
 
 /// Queries a Pod, unless it runs a client agent. The Pod may belong to another Consul cluster, so it

@@ -131,6 +131,7 @@ impl Shell<'_> {
             snapshots_du_output,
             keyring,
             convene_lookup,
+            stable_address,
             memory,
         ] = self
             .run([
@@ -147,6 +148,7 @@ impl Shell<'_> {
                 "du -sk raft/snapshots/*",
                 "cat serf/local.keyring",
                 &find_convene,
+                r#"grep -q '"outlives_pod": *true' convene/state.json"#,
                 &format!("cd {CGROUP} && cat {}; true", MEMORY_FILES.join(" ")),
             ])
             .await?
@@ -173,6 +175,7 @@ impl Shell<'_> {
             has_peers_json: raft_entries
                 .is_some_and(|names| names.lines().any(|name| name == "peers.json")),
             has_convene: convene_lookup.is_some() && entries.lines().any(|name| name == "convene"),
+            advertises_service: stable_address.is_some(),
             node_id: node_id.filter(|id| !id.is_empty()),
             first_start: node_id_mtime
                 .and_then(|seconds| Timestamp::from_second(seconds.parse().ok()?).ok()),

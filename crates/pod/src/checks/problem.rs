@@ -21,6 +21,7 @@ pub enum Problem {
     ClusterMarkerRefused,
     ConfigNotLoaded,
     ConsulTooOld,
+    ConveneRemoved,
     CpuLimit,
     DataDirUnusable,
     DataDiverged,

@@ -460,3 +460,34 @@ fn only_a_pruned_server_is_advised_to_leave() {
         assert_eq!(fix.contains(RESCUE), !is_advised, "{case}: {fix}");
     }
 }
+
+#[test]
+fn lower_expect_is_advised_only_if_every_join_target_is_the_stateful_sets_own() {
+    for (target, is_own) in [
+        ("consul-server", true),
+        (
+            "consul-server-2.consul-server.default.svc.cluster.local.:8301",
+            true,
+        ),
+        ("10.244.0.1:8301", true),
+        ("consul-server.other.svc", false),
+        ("west-0.west", false),
+        ("shared", false),
+        ("192.0.2.7", false),
+        ("provider=aws secret_access_key=hidden", false),
+    ] {
+        let mut view = example_cluster(3);
+        set_args(&mut view, &["agent", "-bootstrap-expect=5"]);
+        agents(&mut view).for_each(|agent| *agent = AgentState::default());
+        let shared = json!({"metadata": {"name": "shared"}, "spec": {"selector": {"a": "b"}}});
+        known(&mut view.objects.services).push(typed(shared));
+        let flags = ["agent", "-retry-join=consul-server", "-retry-join", target];
+        view.servers[0].settings = crate::agent::settings::Settings::read(flags, []);
+        let finding = super::not_bootstrapped(&view).unwrap();
+        let is_advised = finding.fix.to_string().contains("-bootstrap-expect=3");
+        assert_eq!(is_advised, is_own, "{target}");
+        let is_named = !is_own && !target.contains('=');
+        assert_eq!(finding.message.contains(target), is_named, "{target}");
+        assert!(!finding.message.contains("hidden"));
+    }
+}

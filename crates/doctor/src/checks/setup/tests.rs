@@ -44,6 +44,15 @@ const SHORT_GRACE_PERIOD: (&str, &str) = (
 
 pub const CASES: &[CheckCase] = &[
     (
+        "ConveneRemoved",
+        |view| {
+            set_args(view, &["agent", "-server"]);
+            view.edit_container(|it| it.env = None);
+            view.has_marker = Some(true);
+        },
+        |view| view.has_marker = Some(true),
+    ),
+    (
         "GracePeriod",
         |view| *view = example(RUN, &[SHORT_GRACE_PERIOD]),
         |view| {
