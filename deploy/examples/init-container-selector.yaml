@@ -1,6 +1,6 @@
 # Three Consul servers with convene as an init container and a preStop hook. They find each other by a label selector.
 #     kubectl apply -f deploy/examples/init-container-selector.yaml
-# `convene inject` adds the Role and the per-Pod Services that keep three voters through a rollout.
+# `convene inject` adds the Role. With an init container, it adds per-Pod Services only on request.
 # There are no ACLs or TLS, so any Pod can write to Consul on port 8500. The Helm chart enables both.
 apiVersion: v1
 kind: ServiceAccount

@@ -1,8 +1,8 @@
 # Adds per-Pod Services for up to five servers, and convene's RBAC permissions, to a release of
 # HashiCorp's Helm chart whose server image contains convene. With that chart's probe, the Services
-# let a rollout give wrong answers, so a new adopter applies only access.yaml. Never delete Services
-# that the servers advertise: see docs/hashicorp-chart.md. If your release sets
-# `global.name=consul`, run:
+# let a rollout give wrong answers, so a new adopter applies only access.yaml. If the servers
+# advertise these Services, see docs/hashicorp-chart.md before you delete one.
+# If your release sets `global.name=consul`, run:
 #     kubectl apply -n NAMESPACE -k deploy/hashicorp-chart
 # Without `global.name`, the chart prefixes all names with the release name. In that case,
 # substitute it for RELEASE and run:

@@ -113,8 +113,8 @@ pub struct InjectArgs {
     pub token_secret: Option<SecretKey>,
     /// Whether to add per-Pod Services
     ///
-    /// Use false only when you first add convene. The default is the choice of an earlier run, or
-    /// else true.
+    /// Pass true or false. By default, input that has them keeps them. Other input gets them unless
+    /// an earlier run declined them, or the manifest shows that they would do harm.
     #[arg(
         long,
         env = "CONVENE_POD_SERVICES",

@@ -78,7 +78,10 @@ fn survives_at_pod_addresses(servers: &TestNamespace, file: &str) {
 fn inject(servers: &TestNamespace) -> Vec<ListedVoter> {
     let before = ids(&servers.wait_for_cluster(3));
     let (writes, voters) = servers.disturb(3, || {
-        servers.sh("convene inject consul.yaml | kubectl apply --warnings-as-errors -f -");
+        let inject = "convene inject --pod-services=true consul.yaml";
+        servers.sh(&format!(
+            "{inject} | kubectl apply --warnings-as-errors -f -"
+        ));
     });
     writes.assert_none_lost();
     assert!(writes.fewest_voters() >= 2);

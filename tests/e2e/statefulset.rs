@@ -4,6 +4,7 @@
 use crate::migration::parallel_manifest;
 use reqwest::Method;
 use std::net::{IpAddr, SocketAddr};
+use support::agent::ids;
 use support::namespace::doc_commands::block;
 use support::namespace::{TOKEN, TestNamespace};
 use support::whole_state::Acls;
@@ -187,5 +188,45 @@ fn single_server_gets_its_first_volume_through_a_snapshot() {
     servers.run_block("backups.md", snapshots, "snapshot restore", &pod);
     servers.delete(&[0]);
     servers.wait_for_cluster(1);
+    servers.assert_whole_state(&state);
+}
+
+#[test]
+fn per_pod_services_can_be_restored_and_dropped_under_writes() {
+    let mut servers = TestNamespace::new(&[]);
+    servers.allow_root();
+    servers.stateful_set = "consul".to_owned();
+    servers.write_file("plain.yaml", &parallel_manifest());
+    servers.sh("convene inject plain.yaml >with.yaml && kubectl apply -f with.yaml");
+    let before = servers.wait_for_cluster(3);
+    let state = servers.store_whole_state(Acls::Off);
+
+    servers.kubectl("delete service consul-1");
+    servers.wait_for_finding("ServerService", "");
+    servers.sh(&format!(
+        r#"convene inject --pod-services=true plain.yaml | kubectl create --dry-run=client -o json -f - |
+           jq 'select(.metadata.name == "consul-1") | .spec.clusterIP = "{}"' | kubectl apply -f -"#,
+        before[1].ip
+    ));
+    assert_eq!(servers.wait_for_cluster(3), before);
+
+    servers.sh(r#"kubectl create --dry-run=client -o json -f with.yaml |
+        jq -s '{kind: "List", apiVersion: "v1",
+                items: map(select(.spec.selector["convene.dev/reachable"] | not))}' >consul.yaml"#);
+    let (writes, after) = servers.disturb(3, || {
+        servers
+            .run_commands(REFERENCE, "Drop the per-Pod Services")
+            .unwrap();
+    });
+    writes.assert_none_lost();
+    assert!(writes.fewest_voters() >= 2);
+    assert_eq!(ids(&after), ids(&before));
+    assert_eq!(
+        Vec::from_iter(after.iter().map(|it| it.ip)),
+        servers.addresses()
+    );
+    assert_eq!(servers.kubectl("get service -o name"), "service/consul\n");
+    let autopilot = servers.request_any(Method::GET, "/v1/operator/autopilot/configuration", "");
+    assert_eq!(autopilot["CleanupDeadServers"], true);
     servers.assert_whole_state(&state);
 }

@@ -237,9 +237,12 @@ pub fn update_generated(object: &mut Value, wanted: &Value) -> bool {
     } else {
         object["rules"] = wanted["rules"].clone();
     }
+    if let Some(selector) = wanted["spec"].get("selector") {
+        object_at(object, &["spec"])["selector"] = selector.clone();
+    }
     if wanted["kind"] == "Service" {
         let spec = object_at(object, &["spec"]);
-        for field in ["ipFamilyPolicy", "publishNotReadyAddresses", "selector"] {
+        for field in ["ipFamilyPolicy", "publishNotReadyAddresses"] {
             set_unless_superset(spec, field, &wanted["spec"][field]);
         }
         // Keep the existing ports: the user may have added some whose configuration is not in the

@@ -7,13 +7,14 @@ mod failover;
 pub mod init_container;
 mod read_limit;
 mod remarks;
+mod services;
 pub mod token;
 
 use crate::objects::shared_name;
 use crate::options::Options;
 use crate::read::Servers;
 use crate::read::address::{advertised_service, fixed_address};
-use crate::read::config::{WanJoin, probe_port, wan_join};
+use crate::read::config::probe_port;
 use crate::read::placement::{PROBE_PORT_VAR, Placement};
 use crate::read::rbac::custom_account;
 use crate::steps::Step;
@@ -27,6 +28,7 @@ use convene_report::{Failure, Reason};
 use failover::FastFailover;
 use init_container::InitContainer;
 use serde_json::Value;
+use services::NoServices;
 use token::Token;
 
 /// The minimum grace period. A restart takes seconds, but may first have to wait for the restart
@@ -47,7 +49,7 @@ pub struct Plan {
     pub token: Option<Token>,
     /// The port of convene's HTTP probes. `None` for exec probes.
     pub probe_port: Option<u16>,
-    /// Whether the preStop hook stays, because it calls `convene leave` or runs a script that may.
+    /// See [`Servers::keeps_hook`].
     pub keeps_hook: bool,
     /// Whether the containers need `POD_NAME`. With `hostNetwork`, the hostname is the node's.
     pub needs_pod_name: bool,
@@ -99,8 +101,8 @@ impl Plan {
             Some(_) => Placement::AlreadyUsesConvene,
             None => servers.placement.clone(),
         };
-        let declines_services = declines_services(servers, options)?;
-        let has_services = !declines_services && can_use_services(servers, options);
+        let no_services = services::decide(servers, options, form)?;
+        let has_services = no_services.is_none();
         // Pods that use `default` get their own ServiceAccount, since every other Pod in the
         // namespace would otherwise gain convene's permissions too.
         let account =
@@ -113,6 +115,8 @@ impl Plan {
         warnings.extend(read_limit::warning(servers, form, has_services));
         let mut steps = remarks::steps(servers, has_services);
         steps.extend(failover.step(servers));
+        let mut notes = Vec::from_iter(no_services.as_ref().map(NoServices::note));
+        notes.extend(failover.note(servers));
         Ok(Self {
             container_index: servers.container_index,
             form,
@@ -120,12 +124,12 @@ impl Plan {
             init_container,
             token,
             probe_port: probe_port(agent, form),
-            keeps_hook: form.exits_before_agent() && agent.pre_stop().may_call_leave(),
+            keeps_hook: servers.keeps_hook(form),
             needs_pod_name: servers.uses_host_network(),
             grace_period_s: grace_period(servers),
             selector: servers.selector(),
             loses_default_token: loses_default_token(servers),
-            declines_services,
+            declines_services: no_services == Some(NoServices::Declined),
             awaited_service: service.filter(|name| may_wait_for_dns(agent, name)),
             advertised_service: advertised_service(servers).map(|it| name(it).to_owned()),
             has_fixed_address: fixed_address(agent).is_some(),
@@ -135,7 +139,7 @@ impl Plan {
                 _ => Vec::new(),
             },
             warnings,
-            notes: Vec::from_iter(failover.note(servers)),
+            notes,
             steps,
             placement,
             account,
@@ -239,33 +243,4 @@ fn grace_period(servers: &Servers) -> u64 {
 /// Whether the Pods have had the token of the ServiceAccount `default`, and now lose it.
 fn loses_default_token(servers: &Servers) -> bool {
     custom_account(servers).is_none() && servers.pod()["automountServiceAccountToken"] != false
-}
-
-/// Whether the user declines the per-Pod Services. Refuses that if the servers may use them.
-fn declines_services(servers: &Servers, options: &Options) -> Result<bool, Failure> {
-    let declines = options
-        .pod_services
-        .map_or(servers.declines_services(), |wanted| !wanted);
-    match servers.existing_per_pod_service() {
-        Some(service) if declines => Err(servers.rejection(
-            Reason::FlagConflict,
-            &format!(
-                "--pod-services=false is only for servers without per-Pod Services, but these may \
-                 already advertise the Service {}: use --pod-services=true",
-                name(service)
-            ),
-        )),
-        _ => Ok(declines),
-    }
-}
-
-/// Whether the servers can advertise ClusterIPs. With `hostNetwork`, clients outside Kubernetes
-/// rely on the node addresses, and other datacenters cannot reach a ClusterIP either.
-fn can_use_services(servers: &Servers, options: &Options) -> bool {
-    let joins_wan = match wan_join(&servers.agent) {
-        WanJoin::No => false,
-        WanJoin::Possible => options.pod_services != Some(true),
-        WanJoin::Configured => true,
-    };
-    !servers.uses_host_network() && (!joins_wan || servers.existing_per_pod_service().is_some())
 }

@@ -3,6 +3,7 @@
 
 pub mod address;
 pub mod config;
+pub mod leader_script;
 pub mod placement;
 pub mod rbac;
 pub mod role;
@@ -14,7 +15,7 @@ use convene_pod::budget::selects_pod;
 use convene_pod::discovery::{pod_labels, selects};
 use convene_pod::signals::ignores_sigterm;
 use convene_pod::volumes::mounts;
-use convene_pod::{Agent, running_containers};
+use convene_pod::{Agent, Form, running_containers};
 use convene_report::{Failure, Reason};
 use k8s_openapi::api::core::v1::ConfigMap;
 use placement::Placement;
@@ -135,6 +136,20 @@ impl<'a> Servers<'a> {
         json!({ "matchLabels": labels })
     }
 
+    pub fn is_hashicorps_chart(&self) -> bool {
+        self.set["metadata"]["labels"]["chart"] == "consul-helm"
+    }
+
+    /// Returns `link` to a step of the usual guide, or else the guide for HashiCorp's chart, whose
+    /// commands have other Pod names.
+    pub fn guide(&self, link: &'static str) -> &'static str {
+        if self.is_hashicorps_chart() {
+            "docs/hashicorp-chart.md#add-convene-with-a-post-renderer"
+        } else {
+            link
+        }
+    }
+
     pub fn uses_host_network(&self) -> bool {
         self.set["spec"]["template"]["spec"]["hostNetwork"] == true
     }
@@ -217,6 +232,12 @@ impl<'a> Servers<'a> {
 
     pub fn generates_init_container(&self) -> bool {
         self.set["metadata"]["annotations"][INIT_CONTAINER] == "true"
+    }
+
+    /// Whether the preStop hook stays in this `form`, because it calls `convene leave` or runs a
+    /// script that may.
+    pub fn keeps_hook(&self, form: Form) -> bool {
+        form.exits_before_agent() && self.agent.pre_stop().may_call_leave()
     }
 
     /// Returns `terminationGracePeriodSeconds`.

@@ -10,6 +10,7 @@ pub struct Rollout {
     stateful_set: String,
     /// `None` if the manifest does not show it.
     datacenter: Option<String>,
+    snapshot_guide: &'static str,
 }
 
 impl Rollout {
@@ -21,6 +22,7 @@ impl Rollout {
         (servers.set["spec"]["template"] != after["spec"]["template"]).then(|| Self {
             stateful_set: name(after).to_owned(),
             datacenter: (is_shown && !datacenter.contains('$')).then_some(datacenter),
+            snapshot_guide: servers.guide("docs/statefulset.md#3-take-a-snapshot"),
         })
     }
 
@@ -32,16 +34,15 @@ impl Rollout {
 }
 
 pub fn steps(rollouts: &[Rollout]) -> Vec<Step> {
-    if rollouts.is_empty() {
+    let Some(first) = rollouts.first() else {
         return Vec::new();
-    }
-    let backup = (
-        StepOrder::Preparation,
+    };
+    let backup = format!(
         "If the servers are running, they will restart, so check them with `convene doctor` and \
-         save a snapshot: docs/statefulset.md#3-take-a-snapshot"
-            .into(),
+         save a snapshot: {}",
+        first.snapshot_guide
     );
-    [backup]
+    [(StepOrder::Preparation, backup.into())]
         .into_iter()
         .chain(sequence_step(rollouts))
         .collect()

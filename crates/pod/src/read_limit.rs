@@ -34,7 +34,9 @@ impl Obstacle {
         } else if agent.command.has_agent_wrapper() {
             Some(Self::Wrapper)
         } else {
+            // A file that the manifest does not show may enable the other port.
             Self::in_config(&agent.config, &agent.overrides)
+                .filter(|obstacle| *obstacle != Self::NoApi || agent.has_all_config)
         }
     }
 

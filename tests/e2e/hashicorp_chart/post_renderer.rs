@@ -62,12 +62,7 @@ impl Release {
         }
         servers.wait_for_cluster(3);
         if self.acls == Acls::On {
-            let address = format!("https://{}:8501", servers.addresses()[0]);
-            let variables = [
-                ("CONSUL_HTTP_ADDR", &*address),
-                ("CONSUL_HTTP_TOKEN", TOKEN),
-                ("CONSUL_HTTP_SSL_VERIFY", "false"),
-            ];
+            let variables = [("CONSUL_HTTP_TOKEN", TOKEN)];
             servers.run_block(GUIDE, ADD, "acl policy create", &variables);
         }
         servers.store_whole_state(self.acls)
@@ -76,7 +71,13 @@ impl Release {
     fn sh(&self, script: &str) {
         let home = self.servers.directory.path().join("helm");
         let home = home.to_str().unwrap();
+        let token_secret = if self.acls == Acls::On {
+            "convene-token"
+        } else {
+            ""
+        };
         let variables = [
+            ("TOKEN_SECRET", token_secret),
             ("CHART", "./chart"),
             ("CHART_VERSION", "1.0.0"),
             ("HELM_DATA_HOME", home),
@@ -88,13 +89,8 @@ impl Release {
     /// Runs the guide's `helm upgrade` with further flags, under write load. Asserts that no write
     /// is lost, and returns the fewest voters and the final ones.
     fn upgrade(&self, heading: &str, flags: &str) -> (usize, Vec<ListedVoter>) {
-        let mut script = block(GUIDE, heading, "helm upgrade")
+        let script = block(GUIDE, heading, "helm upgrade")
             .replace("--reuse-values", &format!("--reuse-values {flags}"));
-        if self.acls == Acls::On {
-            let inject = "--post-renderer-args=inject";
-            let token = "--post-renderer-args=--token-secret=convene-token";
-            script = script.replace(inject, &format!("{inject} {token}"));
-        }
         let (writes, voters) = self.servers.disturb(3, || self.sh(&script));
         writes.assert_none_lost();
         (writes.fewest_voters(), voters)
@@ -106,6 +102,7 @@ impl Release {
         servers.take_raft_snapshots();
         let (fewest_voters, after) = self.upgrade(REMOVE, "");
         assert!(fewest_voters >= 2);
+        servers.wait_for_finding("ConveneRemoved", TOKEN);
         servers.run_block(GUIDE, REMOVE, "kubectl delete", &[]);
         assert_eq!(
             servers.kubectl("get role,rolebinding,lease --output=name"),
@@ -138,6 +135,8 @@ fn add_restart_and_remove(acls: Acls) {
         assert_eq!(ids(&after), ids(&before));
     }
     release.servers.assert_only_finding("CpuLimit", TOKEN);
+    let generated = "get service --selector=convene.dev/stateful-set --output=name";
+    assert_eq!(release.servers.kubectl(generated), "");
     release.remove_convene(&before, &state);
 }
 

@@ -28,7 +28,11 @@ const SETUPS: [BenchSetup; 12] = [
     BenchSetup::from_manifest("entrypoint-dns", ENTRYPOINT),
     BenchSetup::from_manifest("init-container-selector", INIT_CONTAINER),
     BenchSetup::injected("entrypoint-injected", ENTRYPOINT, ""),
-    BenchSetup::injected("init-container-injected", INIT_CONTAINER, ""),
+    BenchSetup::injected(
+        "init-container-injected",
+        INIT_CONTAINER,
+        "--pod-services=true",
+    ),
     BenchSetup::injected("injected-failover", OWN_STATEFUL_SET, "--fast-failover"),
     BenchSetup::from_manifest("plain-services", "benches/plain-services.yaml"),
     BenchSetup::from_manifest("chart-shaped", "benches/chart-shaped.yaml"),

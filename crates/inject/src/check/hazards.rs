@@ -51,30 +51,21 @@ pub(super) fn image_warning(servers: &Servers) -> Option<String> {
     })
 }
 
-/// Warns about WAN federation, because other datacenters cannot reach a ClusterIP.
+/// Warns about WAN federation over existing Services, since other datacenters cannot reach a
+/// ClusterIP.
 pub(super) fn other_datacenters_warning(servers: &Servers, options: &Options) -> Option<String> {
     let alternative = match wan_join(&servers.agent) {
-        _ if servers.uses_host_network() || servers.declines_services() => return None,
         WanJoin::No => return None,
         WanJoin::Possible if options.pod_services == Some(true) => return None,
         WanJoin::Possible => ", or pass --pod-services=true if they join none",
         WanJoin::Configured => "",
     };
-    let fix = format!(
-        "set advertise_addr_wan to an address that survives a restart, unlike the Pod \
-         IP{alternative}"
-    );
-    let Some(service) = servers.existing_per_pod_service() else {
-        return Some(format!(
-            "the servers may join other datacenters (retry_join_wan), which cannot reach a \
-             ClusterIP. So no per-Pod Services were added, and each server leaves the cluster when \
-             it restarts: to get the Services, {fix}"
-        ));
-    };
-    (service["spec"]["type"] != "LoadBalancer").then(|| {
+    let service = servers.existing_per_pod_service()?;
+    (has_services(servers) && service["spec"]["type"] != "LoadBalancer").then(|| {
         format!(
             "with retry_join_wan, the server advertises the ClusterIP of the Service {} to other \
-             datacenters, which cannot reach it: {fix}",
+             datacenters, which cannot reach it: set advertise_addr_wan to an address that \
+             survives a restart, unlike the Pod IP{alternative}",
             name(service)
         )
     })

@@ -190,8 +190,10 @@ fn missing_token(servers: &Servers) -> Option<Mistake> {
              the leader restarts",
             caller.container.name
         ),
-        "pass --token-secret=NAME, or set CONSUL_HTTP_TOKEN_FILE: \
-         docs/statefulset.md#the-acl-token",
+        &format!(
+            "pass --token-secret=NAME, or set CONSUL_HTTP_TOKEN_FILE: {}",
+            servers.guide("docs/statefulset.md#the-acl-token")
+        ),
     ))
 }
 

@@ -6,12 +6,13 @@ use crate::ports::service_ports;
 use crate::read::Servers;
 use crate::read::config::port_settings;
 use crate::read::rbac::{custom_role, generated_namesake, generated_replicas, grants_pod_list};
-use crate::values::{is_same_object, name};
-use convene_kubernetes::pod::REACHABLE;
+use crate::values::{is_same_object, is_superset, name};
+use convene_kubernetes::pod::{POD_NAME_LABEL, REACHABLE};
 use convene_pod::DataVolumes;
+use convene_pod::discovery::pod_labels;
 use convene_report::sort::sort_by_key;
 use convene_report::{Failure, Reason};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 pub(super) fn builder<'a>(servers: &Servers<'a>, account: &'a str) -> ObjectBuilder<'a> {
     let pods: Vec<String> = servers
@@ -55,6 +56,11 @@ pub(super) fn objects(
     if needs_disruption_budget(servers) {
         objects.push(builder.disruption_budget());
     }
+    for object in &mut objects {
+        if let Some(selector) = working_selector(servers, object) {
+            object["spec"]["selector"] = selector.clone();
+        }
+    }
     // A Service that does not select on `REACHABLE` is the user's own and must not be modified,
     // so fail if it has the name of a per-Pod Service.
     let conflict = servers.manifest.iter().find(|object| {
@@ -77,6 +83,23 @@ pub(super) fn objects(
         )),
         None => Ok(objects),
     }
+}
+
+/// Returns the selector of the input's version of a Service or budget, if the Pod template matches
+/// it. It must stay: Kubernetes rejects an edit of the StatefulSet's selector, but would accept it
+/// in these objects, which would then select none of the running Pods.
+fn working_selector<'a>(servers: &'a Servers, object: &Value) -> Option<&'a Value> {
+    let kind = object["kind"].as_str()?;
+    let selector = &servers.sibling(kind, name(object))?["spec"]["selector"];
+    let is_working = if kind == "Service" {
+        let mut labels = pod_labels(&servers.objects.spec);
+        labels.insert(POD_NAME_LABEL.to_owned(), name(object).to_owned());
+        labels.insert(REACHABLE.to_owned(), "true".to_owned());
+        selector[POD_NAME_LABEL].is_string() && is_superset(&json!(labels), selector)
+    } else {
+        servers.has_pod_matching(selector)
+    };
+    is_working.then_some(selector)
 }
 
 fn needs_disruption_budget(servers: &Servers) -> bool {

@@ -52,12 +52,10 @@ fn services_select_only_labels_that_every_pod_has() {
     let mut set = plain();
     set["spec"]["template"]["metadata"]["labels"]["version"] = json!("2");
     let expected = json!({"app": "consul", "statefulset.kubernetes.io/pod-name": "consul-0", "convene.dev/reachable": "true"});
-    for manifest in [&set.to_string(), EARLIER_OUTPUT] {
-        assert_eq!(
-            find(&objects(manifest), "Service", "consul-0")["spec"]["selector"],
-            expected
-        );
-    }
+    assert_eq!(
+        find(&objects(&set.to_string()), "Service", "consul-0")["spec"]["selector"],
+        expected
+    );
 }
 
 #[test]

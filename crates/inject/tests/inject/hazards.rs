@@ -50,6 +50,7 @@ fn warns_about_objects_with_the_name_of_the_marker_or_the_lock() {
 #[test]
 fn warns_about_sigint_only_if_it_makes_the_servers_leave() {
     const ACLS: &str = "acl { enabled = true }";
+    let keeps_services = json!([{"name": "CONVENE_REFUSE_READS_UNTIL_READY", "value": "false"}]);
     for (rewrite, script, config, expected) in [
         ("15:2", "", ACLS, true),
         ("15:2", "", "limits { rpc_rate = 10 }", true),
@@ -68,7 +69,7 @@ fn warns_about_sigint_only_if_it_makes_the_servers_leave() {
             "-config-dir=/etc/consul",
         ];
         let set = with_config_map(
-            stateful_set(&json!({ "command": command })),
+            stateful_set(&json!({"command": command, "env": keeps_services})),
             "consul",
             "/etc/consul",
         );

@@ -27,6 +27,7 @@ mod read_limit;
 mod reader;
 mod scripts;
 mod secrets;
+mod services;
 mod size;
 mod styles;
 mod summary;
@@ -381,9 +382,7 @@ fn report_mentions_assumed_role_and_missing_token() {
     }
 }
 
-/// Returns the warnings about a manifest.
-/// Returns the warnings, except for `WrongAnswers`. Every manifest with an init container gets that
-/// one, and [`read_limit`] tests it.
+/// Returns the warnings, except for `WrongAnswers`, which [`read_limit`] tests.
 fn warnings(manifest: &str) -> Vec<String> {
     let report = inject(manifest).report.join("\n");
     report
@@ -435,8 +434,8 @@ fn wan_federated_servers_keep_routable_addresses() {
             .count()
     };
     for (flags, expected) in [
-        (&["-retry-join-wan=a"][..], (0, 1)),
-        (&["-hcl=retry_join_wan = [\"a\"]"], (0, 1)),
+        (&["-retry-join-wan=a"][..], (0, 0)),
+        (&["-hcl=retry_join_wan = [\"a\"]"], (0, 0)),
         (&["-hcl=retry_join_wan = []"], (5, 0)),
         (&["-retry-join-wan=a", "-advertise-wan=$(POD_IP)"], (5, 0)),
     ] {

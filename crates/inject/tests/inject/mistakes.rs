@@ -38,12 +38,6 @@ fn each_mistake_in_an_example_gets_its_check() {
         (
             INIT,
             LOAD,
-            &format!("-advertise=$(POD_IP), {LOAD}"),
-            "ServiceNotAdvertised",
-        ),
-        (
-            INIT,
-            LOAD,
             &format!("-bootstrap, {LOAD}"),
             "BootstrapForced",
         ),
@@ -109,6 +103,18 @@ fn each_mistake_in_an_example_gets_its_check() {
         assert!(example.contains(old), "{old}");
         assert_eq!(checks(&example.replace(old, new)), [expected], "{new}");
     }
+}
+
+#[test]
+fn advertise_flag_in_the_init_form_is_a_mistake_only_with_per_pod_services() {
+    let manifest = INIT.replace("-config-file=", "-advertise=$(POD_IP), -config-file=");
+    assert_eq!(checks(&manifest), [""; 0]);
+    let options = Options {
+        pod_services: Some(true),
+        ..Options::default()
+    };
+    let with_services = try_inject(&manifest, IMAGE, &options).unwrap().manifest;
+    assert_eq!(checks(&with_services), ["ServiceNotAdvertised"]);
 }
 
 #[test]

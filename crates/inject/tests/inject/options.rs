@@ -173,7 +173,11 @@ fn init_container_is_refused_if_it_could_not_control_the_agent() {
         "-config-dir=/in/the/image",
         "-data-dir=/not/mounted",
     ] {
-        let result = output(&server(flags).to_string(), &init_container());
+        let with_services = Options {
+            init_container: true,
+            ..pod_services(true)
+        };
+        let result = output(&server(flags).to_string(), &with_services);
         assert_eq!(result, Err(Reason::FlagConflict), "{flags}");
     }
     assert_eq!(

@@ -22,6 +22,13 @@ fn warns(manifest: &str, options: &Options) -> bool {
     warns(&first)
 }
 
+fn with_services() -> Options {
+    Options {
+        pod_services: Some(true),
+        ..Options::default()
+    }
+}
+
 fn with_flags(flags: &[&str]) -> Value {
     stateful_set(&json!({"args": ([&["agent", "-server"], flags].concat())}))
 }
@@ -55,12 +62,12 @@ fn ordinary_setups_get_no_warning() {
         with_flags(&["-hcl=disable_remote_exec = false"]),
         with_flags(&["-http-port=-1", "-https-port=8501"]),
     ] {
-        assert!(!warns(&set.to_string(), &Options::default()), "{set}");
+        assert!(!warns(&set.to_string(), &with_services()), "{set}");
     }
 }
 
 #[test]
-fn obstacle_gets_a_warning() {
+fn obstacle_gets_a_warning_only_with_per_pod_services() {
     for set in [
         with_command("su-exec consul consul agent -server"),
         with_command("/scripts/consul.sh agent -server"),
@@ -69,11 +76,12 @@ fn obstacle_gets_a_warning() {
         with_flags(&[EVENT_WATCH, r#"-hcl=watches = [{ type = "nodes" }]"#]),
         with_flags(&[r#"-hcl=limits { request_limits { mode = "disabled" } }"#]),
     ] {
-        assert!(warns(&set.to_string(), &Options::default()), "{set}");
+        assert!(warns(&set.to_string(), &with_services()), "{set}");
+        assert!(!warns(&set.to_string(), &Options::default()), "{set}");
     }
     let as_init_container = Options {
         init_container: true,
-        ..Options::default()
+        ..with_services()
     };
     assert!(warns(&plain().to_string(), &as_init_container));
 }
@@ -96,7 +104,7 @@ fn obstacle_gets_no_warning_for_one_server_servers_that_leave_or_an_opt_out() {
     ] {
         let arguments = &mut set["spec"]["template"]["spec"]["containers"][0]["args"];
         arguments.as_array_mut().unwrap().push(EVENT_WATCH.into());
-        assert!(!warns(&set.to_string(), &Options::default()), "{set}");
+        assert!(!warns(&set.to_string(), &with_services()), "{set}");
     }
     let options = Options {
         pod_services: Some(false),

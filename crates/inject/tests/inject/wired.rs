@@ -41,13 +41,16 @@ fn shell(script: &str) -> Value {
 }
 
 #[test]
-fn examples_get_full_protection_and_keep_their_form() {
+fn examples_get_their_role_and_keep_their_form() {
     for example in [ENTRYPOINT, INIT] {
         let given: Vec<Value> = serde_saphyr::from_multiple(example).unwrap();
         let objects = objects(example);
         let role = find(&objects, "Role", "consul-convene");
         assert!(role.to_string().contains("consul-restart"));
-        find(&objects, "Service", "consul-4");
+        let has_services = objects
+            .iter()
+            .any(|it| it["metadata"]["name"] == "consul-4");
+        assert_eq!(has_services, example == ENTRYPOINT);
 
         let set = find(&objects, "StatefulSet", "consul");
         let (before, after) = (pod(find(&given, "StatefulSet", "consul")), pod(set));

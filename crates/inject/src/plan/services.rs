@@ -1,0 +1,107 @@
+//! Decides whether the servers get per-Pod Services. They do by default, because a server then
+//! keeps its vote through a restart, but not where its new address would do harm.
+
+use crate::options::Options;
+use crate::read::Servers;
+use crate::read::config::{WanJoin, wan_join};
+use crate::read::leader_script::container_comparing_leader_with_pod_ip;
+use crate::values::name;
+use convene_pod::Form;
+use convene_pod::read_limit::{Obstacle, is_declined, keeps_vote};
+use convene_report::{Failure, Reason};
+
+const DROP_GUIDE: &str = "docs/reference/inject.md#drop-the-per-pod-services";
+
+/// Why the servers get no per-Pod Services.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum NoServices {
+    /// The user has passed `--pod-services=false`, now or in an earlier run.
+    Declined,
+    HostNetwork,
+    JoinsWan,
+    // `--pod-services=true` overrides the following causes.
+    MayJoinWan,
+    HashicorpsChart,
+    NoReadLimit(Obstacle),
+    /// A script in this container would no longer find the leader.
+    LeaderByPodIp(String),
+}
+
+/// Returns `None` if the servers get the Services. Input that has them keeps them, because the
+/// servers may advertise them already.
+pub(super) fn decide(
+    servers: &Servers,
+    options: &Options,
+    form: Form,
+) -> Result<Option<NoServices>, Failure> {
+    let existing = servers.existing_per_pod_service();
+    let choice = (options.pod_services).or(servers.declines_services().then_some(false));
+    if let (Some(service), Some(false)) = (existing, choice) {
+        return Err(servers.rejection(
+            Reason::FlagConflict,
+            &format!(
+                "--pod-services=false is only for input without per-Pod Services, but the servers \
+                 may advertise the Service {}: pass --pod-services=true, or follow {DROP_GUIDE}",
+                name(service)
+            ),
+        ));
+    }
+    let (agent, wan_join) = (&servers.agent, wan_join(&servers.agent));
+    Ok(if choice == Some(false) {
+        Some(NoServices::Declined)
+    } else if servers.uses_host_network() {
+        Some(NoServices::HostNetwork)
+    } else if existing.is_some() {
+        None
+    } else if wan_join == WanJoin::Configured {
+        Some(NoServices::JoinsWan)
+    } else if choice == Some(true) {
+        None
+    } else if wan_join == WanJoin::Possible {
+        Some(NoServices::MayJoinWan)
+    } else if servers.is_hashicorps_chart() {
+        Some(NoServices::HashicorpsChart)
+    } else if let Some(obstacle) = Obstacle::in_manifest(agent, form)
+        && !is_declined(agent)
+        // With `--leave=never`, the wrong answers do not depend on the Services.
+        && !keeps_vote(agent, &servers.objects.spec, false)
+    {
+        Some(NoServices::NoReadLimit(obstacle))
+    } else {
+        container_comparing_leader_with_pod_ip(servers, form)
+            .map(|container| NoServices::LeaderByPodIp(container.to_owned()))
+    })
+}
+
+impl NoServices {
+    /// Returns the report's line about this decision.
+    pub(super) fn note(&self) -> String {
+        let cause = match self {
+            Self::Declined => "you chose that with --pod-services",
+            Self::HostNetwork => "clients rely on the node addresses of servers with hostNetwork",
+            Self::JoinsWan | Self::MayJoinWan => {
+                "other datacenters (retry_join_wan) could not reach a ClusterIP, unless you set \
+                 advertise_addr_wan to an address that survives a restart"
+            }
+            Self::HashicorpsChart => {
+                "the controllers of HashiCorp's chart would send requests to a server that has not \
+                 caught up"
+            }
+            Self::NoReadLimit(obstacle) => &format!(
+                "a restarted server would give wrong answers: it cannot refuse reads, since {}",
+                obstacle.cause()
+            ),
+            Self::LeaderByPodIp(container) => &format!(
+                "a script in the container {container} compares Consul's leader or peers with the \
+                 Pod's IP, which would never match a ClusterIP"
+            ),
+        };
+        let flag = match self {
+            Self::Declined | Self::HostNetwork | Self::JoinsWan => "",
+            _ => {
+                ". If the servers already have them, or to add them anyway, pass --pod-services=true"
+            }
+        };
+        format!("added no per-Pod Services, because {cause}{flag}")
+    }
+}
