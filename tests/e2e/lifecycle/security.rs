@@ -148,9 +148,13 @@ fn mark_old_pods_unready(life: &Lifecycle) {
 fn remove_convene(life: &mut Lifecycle) {
     let section = |text| block("runbook.md", "Start without convene", text);
     life.servers.take_raft_snapshots();
-    life.step("remove convene", Disruption::LongPause, |life| {
+    life.run_and_check_writes(Disruption::LongPause, |life| {
         life.servers.sh(&section("kubectl patch"));
     });
+    life.servers.assert_whole_state(&life.state);
+    let token = life.servers.secret("consul-management-acl", "token");
+    life.servers
+        .wait_for_finding("ConveneRemoved", &token.unwrap_or_default());
     let pods = life.servers.pods(SERVERS);
     assert!(
         pods.iter()
