@@ -283,7 +283,8 @@ checks! {
          unhealthy.";
     VoterMissing Warning NotUrgent [Token] agents::voter_missing,
         "Some servers of the StatefulSet are not voters, so the cluster may tolerate fewer \
-         failures.";
+         failures.",
+        explained_by [VolumeOfAnotherCluster];
     EvenServers Warning NotUrgent [] manifests::even_servers,
         "An even number of servers adds no fault tolerance: four servers tolerate one failure, \
          just like three.";
