@@ -3,6 +3,7 @@
 use crate::settings::{Config, is_on_volume};
 use convene_consul::config::command::RunningAgent;
 use convene_kubernetes::this_pod::is_in_pod;
+use convene_report::to_private_file;
 use convene_rules::recover::PreconditionResult;
 use nix::sys::signal::{Signal, kill};
 
@@ -15,10 +16,11 @@ pub fn survives_restart(config: &Config) -> PreconditionResult {
     }
     let namespace = config.namespace().unwrap_or("default");
     let pod = config.pod_name();
+    let tar = format!("kubectl -n {namespace} exec {pod} -- tar c -C {data_dir} .");
+    let copy = to_private_file(&tar, &format!("{pod}.tar"));
     PreconditionResult::Unmet(format!(
         "{data_dir} is not on a volume, so a restart would delete all data. First copy the data to \
-         your machine: kubectl -n {namespace} exec {pod} -- tar c -C {data_dir} . >{pod}.tar. Then \
-         put it on a volume, and mount the volume at {data_dir}"
+         your machine: {copy}. Then put it on a volume, and mount the volume at {data_dir}"
     ))
 }
 

@@ -155,3 +155,19 @@ fn proxy_socket_is_private_and_the_proxy_exits_with_convene() {
         (socket_of_proxy(&flag).is_none() && !directory.exists()).then_some(())
     });
 }
+
+#[test]
+fn invalid_kubeconfig_is_not_quoted() {
+    let (workstation, _) = workstation();
+    let file = workstation.file("config");
+    let by_flag = format!("--kubeconfig={}", file.display());
+    for user in ["\n    token: s3cret\n     as: admin", " s3cret"] {
+        fs::write(&file, format!("users:\n- name: a\n  user:{user}\n")).unwrap();
+        for arguments in [&["doctor"][..], &["rescue", &by_flag]] {
+            let mut command = workstation.convene(arguments);
+            let output = command.env("PATH", "").bounded_output().unwrap();
+            assert_eq!(output.status.code(), Some(69), "{output:?}");
+            assert!(!format!("{output:?}").contains("s3cret"), "{output:?}");
+        }
+    }
+}

@@ -159,6 +159,7 @@ pub fn sender_ip(line: &str) -> Option<std::net::IpAddr> {
 /// Redacts possible secrets in `line`. Consul logs an unknown flag in full, such as `-encrypt KEY`.
 pub fn redact_secrets(line: &str) -> String {
     const KEYWORDS: [&str; 4] = ["encrypt", "token", "secret", "password"];
+    let line = without_quoted_input(line);
     let mut follows_keyword = false;
     let mut redacted = Vec::new();
     for word in line.split(' ') {
@@ -178,6 +179,28 @@ pub fn redact_secrets(line: &str) -> String {
         follows_keyword = keyword_at.is_some() && value_at.is_none();
     }
     redacted.join(" ")
+}
+
+/// Removes what a startup error quotes from the agent's config or command. No keyword precedes a
+/// secret there, and it may be cut short.
+fn without_quoted_input(line: &str) -> String {
+    /// What identifies each error, and the text before and after the quoted input.
+    const ERRORS: [(&str, &str, &str); 3] = [
+        // An HCL value without quotes. The second error is for one that starts with a digit.
+        ("Unknown token: ", " IDENT ", " "),
+        ("expected start of object", "key '", "' "),
+        // A space after a flag's `=`.
+        ("Unexpected extra", "arguments: [", "\n"),
+    ];
+    let redacted = ERRORS.iter().find_map(|(error, before, after)| {
+        let (start, rest) = line.split_once(before).filter(|_| line.contains(error))?;
+        let end = rest.find(after).and_then(|at| rest.get(at..));
+        Some(format!(
+            "{start}{before}(secret){}",
+            end.unwrap_or_default()
+        ))
+    });
+    redacted.unwrap_or_else(|| line.to_owned())
 }
 
 #[cfg(test)]
@@ -205,6 +228,12 @@ mod tests {
             format!("flag provided but not defined: -encrypt {key}"),
             format!("bad flag syntax: ---encrypt={key}"),
             format!("Request error: url=/v1/kv/a?token={token} from=10.0.0.1"),
+            format!(
+                "failed to parse a.hcl: At 1:11: Unknown token: 1:11 IDENT {}",
+                &key[..20]
+            ),
+            format!("At 1:61: key '{token}' expected start of object ('{{') or assignment ('=')"),
+            format!("==> Unexpected extra arguments: [-bind=[::] {key} -server]"),
             format!("provider=aws secret_access_key={token}"),
             format!("invalid \"initial_management_token\": \"{token}\""),
         ] {

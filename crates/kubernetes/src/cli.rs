@@ -4,7 +4,6 @@
 use crate::request::{API_SERVER, Retry};
 use crate::{Error, Kube, config, transport};
 use convene_network::dns::Dns;
-use convene_report::error_chain;
 use hyper::body::Incoming;
 use hyper::client::conn::http1::handshake;
 use hyper::header::{HOST, HeaderValue};
@@ -44,7 +43,7 @@ impl Kube {
         let (config, context) = if kubeconfig.is_some() || context.is_some() {
             config::from_kubeconfig(kubeconfig, context)
                 .await
-                .map_err(|error| Error::NoAccess(error_chain(&error)))?
+                .map_err(Error::NoAccess)?
         } else {
             config::infer().await?
         };

@@ -28,8 +28,8 @@ pub async fn infer() -> Result<(Config, Option<String>), Error> {
         Err(kubeconfig_error) => {
             let config = Config::incluster().map_err(|in_cluster_error| {
                 Error::NoAccess(format!(
-                    "failed to infer config: in-cluster: ({in_cluster_error}), kubeconfig: ({})",
-                    error_chain(&kubeconfig_error)
+                    "failed to infer config: in-cluster: ({in_cluster_error}), kubeconfig: \
+                     ({kubeconfig_error})"
                 ))
             })?;
             (config, None)
@@ -44,14 +44,30 @@ pub async fn infer() -> Result<(Config, Option<String>), Error> {
 pub async fn from_kubeconfig(
     path: Option<&Path>,
     context: Option<&str>,
-) -> Result<(Config, Option<String>), KubeconfigError> {
-    let file = path.map_or_else(default_kubeconfig, Kubeconfig::read_from)?;
+) -> Result<(Config, Option<String>), String> {
+    let file = path.map_or_else(default_kubeconfig, Kubeconfig::read_from);
+    let file = file.map_err(describe)?;
     let options = KubeConfigOptions {
         context: context.map(str::to_owned).or(file.current_context.clone()),
         ..KubeConfigOptions::default()
     };
-    let config = Config::from_custom_kubeconfig(file, &options).await?;
-    Ok((config, options.context))
+    let config = Config::from_custom_kubeconfig(file, &options).await;
+    Ok((config.map_err(describe)?, options.context))
+}
+
+/// Reduces a parse error to its position, because its text quotes the file, including tokens.
+fn describe(error: KubeconfigError) -> String {
+    let KubeconfigError::Parse(error) = error else {
+        return error_chain(&error);
+    };
+    match error.location() {
+        Some(at) => format!(
+            "the kubeconfig is invalid at line {}, column {}",
+            at.line(),
+            at.column()
+        ),
+        None => "the kubeconfig is invalid".to_owned(),
+    }
 }
 
 fn default_kubeconfig() -> Result<Kubeconfig, KubeconfigError> {

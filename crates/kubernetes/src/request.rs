@@ -317,7 +317,8 @@ impl Kube {
         let response = self.client.send(request.clone().map(Body::from)).await?;
         let code = response.status();
         let body = response.into_body().collect_bytes().await?;
-        let text = String::from_utf8(body.to_vec()).map_err(kube::Error::FromUtf8)?;
+        // A container's log can have any bytes.
+        let text = String::from_utf8_lossy(&body).into_owned();
         if code.is_client_error() || code.is_server_error() {
             return Err(kube::Error::Api(parse_error(code.as_u16(), &text).boxed()));
         }

@@ -12,4 +12,4 @@ pub mod terminal;
 pub use advice::{Advice, Layout, Step};
 pub use failure::{Failure, error_chain};
 pub use reason::{Code, Reason};
-pub use shell::quoted;
+pub use shell::{quoted, to_private_file};

@@ -11,3 +11,9 @@ pub fn quoted(word: &str) -> String {
         format!("'{}'", word.replace('\'', r"'\''"))
     }
 }
+
+/// Redirects a command's output to a file that only the user can read. The subshell keeps the umask
+/// from affecting the user's later commands.
+pub fn to_private_file(command: &str, file: &str) -> String {
+    format!("(umask 077 && {command} >{file})")
+}

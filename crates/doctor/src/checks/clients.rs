@@ -57,7 +57,7 @@ pub fn clients_crash(view: &View) -> Option<Finding> {
 
 /// Returns the name of the Consul container if the Pod is a client of these servers: it shares
 /// their namespace and release, or joins a DNS name in their namespace.
-fn client_container_name(view: &View, pod: &Pod) -> Option<String> {
+pub(super) fn client_container_name(view: &View, pod: &Pod) -> Option<String> {
     let pod_spec = pod.spec.as_ref()?;
     let container = agent_container(pod_spec, &[])?;
     let may_be_server = (pod.owner_references().iter()).any(|owner| owner.kind == "StatefulSet");

@@ -1,16 +1,20 @@
 //! Checks whether Consul accepts unauthenticated requests from outside the Kubernetes cluster.
 
 use super::check::Finding;
+use super::clients::client_container_name;
 use super::commands;
+use crate::agent::RuntimeConfig;
 use crate::cluster::View;
 use convene_consul::http::HTTP_PORT;
 use convene_pod::discovery::service_selects;
+use convene_pod::{Agent, agent_container};
 use convene_report::advice;
-use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
+use k8s_openapi::api::core::v1::{Pod, Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::networking::v1::{Ingress, IngressServiceBackend};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
 use serde_json::json;
+use std::net::IpAddr;
 
 /// Substrings of the Ingress annotations that require authentication or restrict source networks.
 const ACCESS_CONTROL_ANNOTATIONS: [&str; 7] = [
@@ -37,6 +41,52 @@ pub fn open_to_some_networks(view: &View) -> Option<Finding> {
         return None;
     }
     find_open_service(view, restricts_source_ranges)
+}
+
+/// Finds a server or a client that publishes the API on its node's address.
+pub fn open_host_port(view: &View) -> Option<Finding> {
+    let open_ports = &anonymous_access(view)?.ports_without_certificate;
+    let pods = view.objects.all_pods.items_or_empty().iter();
+    let mut clients = pods.filter(|pod| client_container_name(view, pod).is_some());
+    let mut servers = view.servers.iter().flat_map(|server| &server.pod);
+    // The clients' config is unknown, so also match Consul's default HTTP port.
+    let client_ports = [open_ports.as_slice(), &[HTTP_PORT]].concat();
+    let pod = servers
+        .find(|pod| has_host_port(pod, open_ports))
+        .or_else(|| clients.find(|pod| has_host_port(pod, &client_ports)))?;
+    let fix = advice![
+        "remove the hostPort of the API, or firewall it on every node",
+        ENABLE_ACLS_HINT
+    ];
+    Some(Finding::new(format!("pod/{}", pod.name_any()), "", fix))
+}
+
+/// Whether one of the agent's `ports` is reachable at the node's address.
+fn has_host_port(pod: &Pod, ports: &[u16]) -> bool {
+    let Some((spec, container)) =
+        (pod.spec.as_ref()).and_then(|spec| Some((spec, agent_container(spec, &[])?)))
+    else {
+        return false;
+    };
+    let is_loopback = |address: &str| address.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    // With hostNetwork, every declared port has a hostPort, even if the agent listens on loopback.
+    if spec.host_network == Some(true) {
+        let agent = Agent::read(spec, container, &[]);
+        if agent.config.text("client_addr").is_none_or(is_loopback) {
+            return false;
+        }
+    }
+    container.ports.iter().flatten().any(|port| {
+        port.host_port > Some(0)
+            && !port.host_ip.as_deref().is_some_and(is_loopback)
+            && ports.iter().any(|it| i32::from(*it) == port.container_port)
+    })
+}
+
+/// Returns the config of a server that gives full access without a token.
+fn anonymous_access(view: &View) -> Option<&RuntimeConfig> {
+    let mut configs = view.agents().flat_map(|(_, agent)| &agent.runtime_config);
+    configs.find(|runtime_config| runtime_config.allows_anonymous_access)
 }
 
 fn restricts_source_ranges(spec: &ServiceSpec) -> bool {
@@ -125,8 +175,7 @@ fn is_open_backend(view: &View, backend: &IngressServiceBackend) -> bool {
 
 /// Returns the Service ports that give full access without a token.
 fn open_ports<'a>(view: &'a View, service: &'a Service) -> impl Iterator<Item = &'a ServicePort> {
-    let mut configs = view.agents().flat_map(|(_, agent)| &agent.runtime_config);
-    let runtime_config = configs.find(|runtime_config| runtime_config.allows_anonymous_access);
+    let runtime_config = anonymous_access(view);
     let ports = service
         .spec
         .iter()

@@ -6,8 +6,8 @@ use super::crashes::{exit_message, rejected_metadata};
 use super::{storage_class, zones};
 use crate::cluster::slow::{STARTING_REASONS, missing_object};
 use crate::cluster::{PodState, RaftRole, Server, View, names};
-use crate::collect::redact::redact_kubelet_message;
-use convene_consul::log::{LogPattern, redact_secrets};
+use crate::collect::redact::{redact_kubelet_message, redact_output};
+use convene_consul::log::LogPattern;
 use convene_kubernetes::ownership::MarkerOwnership;
 use convene_kubernetes::pod;
 use convene_kubernetes::stateful_set::marker_name;
@@ -308,7 +308,7 @@ fn why_waiting(
     };
     let log = log.iter().map(|line| line.text.as_str());
     let texts = [
-        last_exit.and_then(|last_exit| last_exit.message.as_deref().map(redact_secrets)),
+        last_exit.and_then(|last_exit| last_exit.message.as_deref().map(redact_output)),
         last_exit.map(|_| log.collect::<Vec<_>>().join("\n")),
         waiting.message.as_deref().map(redact_kubelet_message),
     ];

@@ -261,7 +261,8 @@ fn mount_token_commands(view: &View) -> Advice {
     let patch = commands::patch_template(view, &json!({ "spec": spec }));
     advice![
         "first create a token with operator:write, and with agent:write and node:read for the \
-         server names. Save it in a file named token: docs/security.md#tokens",
+         server names. Save it in a file named token that only you can read: \
+         docs/security.md#tokens",
         commands::create_token_secret(view, TOKEN_SECRET),
         patch.only_if("only once this Secret exists")
     ]

@@ -185,6 +185,8 @@ checks! {
          when their Pods are deleted.";
     OpenApi Error NotUrgent [Token, Services, Ingresses] exposure::open_api,
         "Consul's API is reachable from outside the Kubernetes cluster without an ACL token.";
+    OpenApi Error NotUrgent [Token, AllPods] exposure::open_host_port,
+        "A host port exposes Consul's API on a node's address, without an ACL token.";
     DiskNearlyFull Warning Related [ContainerFiles] disks::disk_nearly_full,
         "A server's disk is nearly full. The server stops working when it fills up.",
         explained_by [DiskFull];

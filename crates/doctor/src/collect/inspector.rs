@@ -6,14 +6,14 @@
 
 use super::files::Shell;
 use super::pod::blocking_init_container;
+use super::redact::read_log;
 use crate::cluster::objects::Objects;
 use crate::cluster::{AgentState, InitContainer, Known, PodState, Server, Settings};
 use crate::kubectl::{Kubectl, Tunnel};
 use convene_consul::credentials::Secret;
 use convene_consul::http::Route;
-use convene_consul::log::redact_secrets;
 use convene_consul::{self as consul, AgentClient, rpc};
-use convene_kubernetes::{self as kubernetes, Kube, LogLine};
+use convene_kubernetes::{self as kubernetes, Kube};
 use convene_pod::Agent;
 use k8s_openapi::jiff::Timestamp;
 use std::net::{IpAddr, SocketAddr};
@@ -88,12 +88,12 @@ impl Inspector {
         }
         server.log = match server.state {
             PodState::Running | PodState::Down(_) if is_running || server.start_count > 0 => {
-                self.log(&pod, &container.name).await.into()
+                read_log(&self.kube, &pod, &container.name).await.into()
             }
             _ => Known::Is(Vec::new()),
         };
         if let Some(name) = blocking_init_container(server) {
-            let log = self.log(&pod, &name).await.unwrap_or_default();
+            let log = read_log(&self.kube, &pod, &name).await.unwrap_or_default();
             server.init = Some(InitContainer {
                 runs_convene: objects.convene_init().is_some_and(|init| init.name == name),
                 name,
@@ -101,14 +101,6 @@ impl Inspector {
             });
         }
         session
-    }
-
-    async fn log(&self, pod: &str, container: &str) -> Result<Vec<LogLine>, kubernetes::Error> {
-        let mut log = self.kube.log(pod, container).await?;
-        for line in &mut log {
-            line.text = redact_secrets(&line.text);
-        }
-        Ok(log)
     }
 
     /// Fills in the server's config, disk state and agent state from its running container.

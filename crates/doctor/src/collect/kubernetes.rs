@@ -4,7 +4,7 @@
 //! by name, because a list can be truncated.
 
 use super::pod;
-use super::redact::redact_kubelet_message;
+use super::redact::{read_log, redact_kubelet_message};
 use crate::cluster::objects::Objects;
 use crate::cluster::other_pods::keep_if_relevant;
 use crate::cluster::{Claim, Known, RescueRecord, Rollout, Server, Storage, View};
@@ -111,7 +111,7 @@ pub async fn read(kube: &Kube, mut view: View) -> Result<View, Error> {
     objects.has_limit_range = kube.has_any("limitranges").await.ok();
     if let Some(pod) = &objects.consul_secure_pod {
         let phase = pod.status.as_ref().and_then(|it| it.phase.as_deref());
-        match kube.log(&pod.name_any(), SECURE_CONTAINER).await {
+        match read_log(kube, &pod.name_any(), SECURE_CONTAINER).await {
             Ok(log) => objects.consul_secure_log = log,
             // A container that has not started has no log.
             Err(_) if phase != Some("Running") => {}

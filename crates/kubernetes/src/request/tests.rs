@@ -18,7 +18,7 @@ struct Mock {
 
 impl Mock {
     /// `respond` gets the number of earlier requests and the request, and returns the raw response.
-    fn start(respond: fn(usize, &str) -> String) -> Self {
+    fn start<R: AsRef<[u8]> + 'static>(respond: fn(usize, &str) -> R) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let mock = Self {
             address: listener.local_addr().unwrap(),
@@ -33,7 +33,7 @@ impl Mock {
                     let mut request = String::new();
                     while reader.read_line(&mut request).unwrap() > 2 {}
                     requests.lock().unwrap().push(request.clone());
-                    let _ = stream.write_all(respond(number, &request).as_bytes());
+                    let _ = stream.write_all(respond(number, &request).as_ref());
                     // Closing with an unread body would reset the connection.
                     let _ = std::io::copy(&mut reader, &mut std::io::sink());
                 });
@@ -349,4 +349,13 @@ async fn proxy_is_resolved_without_libc_and_gets_its_credentials() {
         "{request}"
     );
     assert!(request.contains("Basic dXNlcjpwQHNz"), "{request}");
+}
+
+#[tokio::test]
+async fn log_may_have_invalid_utf_8() {
+    let mock = Mock::start(|_, _| {
+        b"HTTP/1.1 200 -\r\nContent-Length: 26\r\n\r\n2027-01-01T00:00:00Z k\xf6ln\n"
+    });
+    let log = mock.client(Retry::Never).log("a", "a").await.unwrap();
+    assert_eq!(log[0].text, "k\u{fffd}ln");
 }

@@ -5,7 +5,7 @@ use crate::cluster::{Server, View};
 use crate::kubectl::quoted;
 use convene_consul::env_var;
 use convene_consul::http::HTTP_PORT;
-use convene_report::Advice;
+use convene_report::{Advice, to_private_file};
 use serde_json::json;
 
 /// Sends the JSON in `$0` to the catalog, for which the CLI has no command. The address is the
@@ -149,35 +149,28 @@ pub fn deregister(view: &View, node_name: &str) -> Advice {
 /// Returns the commands that take a snapshot on a server and download it. They use `-stale`,
 /// because the request would otherwise go to the leader, which may belong to another cluster.
 pub fn save_snapshot(view: &View, server: &str) -> Advice {
-    let (file, container) = (format!("{server}.snap"), &view.objects.container().name);
+    let file = format!("{server}.snap");
+    let save = format!("consul snapshot save -stale /tmp/{file}");
+    let download = exec(view, server, &format!("cat /tmp/{file}"));
     Advice::command(format!(
         "{} &&\n{} && gzip -t <{file}",
-        exec_consul(
-            view,
-            server,
-            &format!("consul snapshot save -stale /tmp/{file}")
-        ),
-        kubectl_line(
-            view,
-            &format!("cp -c {container} {server}:/tmp/{file} {file}")
-        )
+        exec_consul(view, server, &save),
+        to_private_file(&download, &file)
     ))
 }
 
 /// Downloads a server's own copy of the KV store.
 pub fn export_keys(view: &View, server: &str) -> Advice {
-    Advice::command(format!(
-        "{} >{server}-keys.json",
-        exec_consul(view, server, "consul kv export -stale")
-    ))
+    let export = exec_consul(view, server, "consul kv export -stale");
+    Advice::command(to_private_file(&export, &format!("{server}-keys.json")))
 }
 
 /// Downloads a server's Raft directory, and verifies that the archive is complete.
 pub fn download_raft_data(view: &View, server: &str) -> Advice {
     let tar = format!("tar c -h -C {} raft", quoted(&view.objects.data_path()));
     Advice::command(format!(
-        "{} >{server}.tar && tar tf {server}.tar >/dev/null",
-        exec(view, server, &tar)
+        "{} && tar tf {server}.tar >/dev/null",
+        to_private_file(&exec(view, server, &tar), &format!("{server}.tar"))
     ))
 }
 

@@ -3,7 +3,7 @@
 use super::{kubectl, kubectl_line, patch, quoted_json};
 use crate::cluster::{Server, View, WriteAvailability};
 use convene_report::sort::sort_by_key;
-use convene_report::{Advice, advice};
+use convene_report::{Advice, advice, to_private_file};
 use serde_json::{Value, json};
 
 const SAVE_SNAPSHOT: &str =
@@ -182,10 +182,10 @@ pub fn replace_volume_with_claims(view: &View, volume: &str) -> Advice {
         "volumeClaimTemplates": templates,
     }}));
     let (object, file) = (view.stateful_set_ref(), format!("{}-local.yaml", view.name));
-    let write = format!("patch {object} --dry-run=client -o yaml -p {change} >{file}");
+    let write = format!("patch {object} --dry-run=client -o yaml -p {change}");
     let replace = format!("replace --force --cascade=foreground -f {file}");
     advice![
-        kubectl(view, &write),
+        Advice::command(to_private_file(&kubectl_line(view, &write), &file)),
         kubectl(view, &replace)
             .only_if("only once all of these PersistentVolumes exist. This restarts all servers")
     ]

@@ -1,13 +1,60 @@
-//! Tests the checks for Services and Ingresses that expose Consul.
+//! Tests the checks for Services, Ingresses and host ports that expose Consul.
 
 use crate::checks::Severity::{self, Error, Warning};
 use crate::checks::fixtures::*;
 
-pub const CASES: &[CheckCase] = &[("OpenApi", expose_by_load_balancer, |view| {
-    expose_by_load_balancer(view);
-    enable_acls(view);
-    add_env_var(view, "CONSUL_HTTP_TOKEN_FILE", "/token");
-})];
+pub const CASES: &[CheckCase] = &[
+    ("OpenApi", expose_by_load_balancer, |view| {
+        expose_by_load_balancer(view);
+        enable_acls(view);
+        add_env_var(view, "CONSUL_HTTP_TOKEN_FILE", "/token");
+    }),
+    ("OpenApi", add_open_client, |view| {
+        add_open_client(view);
+        enable_acls(view);
+        add_env_var(view, "CONSUL_HTTP_TOKEN_FILE", "/token");
+    }),
+];
+
+fn add_open_client(view: &mut View) {
+    let port = json!({"containerPort": 8500, "hostPort": 8500});
+    add_client(view, &port, false, "0.0.0.0");
+}
+
+fn add_client(view: &mut View, port: &Value, host_network: bool, address: &str) {
+    let args = ["agent", &format!("-client={address}")];
+    let container =
+        json!({"name": "consul", "image": "hashicorp/consul", "args": args, "ports": [port]});
+    let pod = json!({
+        "metadata": {"name": "client", "namespace": view.kubectl.namespace},
+        "spec": {"hostNetwork": host_network, "containers": [container]},
+    });
+    known(&mut view.objects.all_pods).push(typed(pod));
+}
+
+#[test]
+fn host_port_is_open_unless_it_is_on_loopback() {
+    let api = json!({"containerPort": 8500, "hostPort": 18500});
+    let on_loopback = json!({"containerPort": 8500, "hostPort": 8500, "hostIP": "127.0.0.1"});
+    let gossip = json!({"containerPort": 8301, "hostPort": 8301});
+    let cases: [(&Value, bool, &str, &[Severity]); 6] = [
+        (&api, false, "0.0.0.0", &[Error]),
+        (&api, true, "0.0.0.0", &[Error]),
+        (&api, true, "127.0.0.1", &[]),
+        (&on_loopback, false, "0.0.0.0", &[]),
+        (&gossip, false, "0.0.0.0", &[]),
+        (&json!({"containerPort": 8500}), false, "0.0.0.0", &[]),
+    ];
+    for (port, host_network, address, expected) in cases {
+        let mut view = example_cluster(3);
+        add_client(&mut view, port, host_network, address);
+        assert_eq!(severities(&view, "OpenApi"), expected, "{port} {address}");
+    }
+    let mut view = example_cluster(3);
+    let spec = view.servers[1].pod.as_mut().unwrap().spec.as_mut().unwrap();
+    spec.containers[0].ports = Some(vec![typed(api)]);
+    assert_eq!(severities(&view, "OpenApi"), [Error]);
+}
 
 fn expose_by_load_balancer(view: &mut View) {
     let service = &mut known(&mut view.objects.services)[1];
