@@ -92,7 +92,7 @@ pub enum Command {
     ///
     /// Runs in a container alongside a client agent, and is configured by Pod annotations.
     #[cfg(feature = "controllers")]
-    Sync(DataDirArg),
+    Sync(SyncArgs),
     /// Create and renew certificates, keys and tokens
     ///
     /// Runs as a Deployment in the servers' namespace, and stores the credentials in Kubernetes
@@ -238,6 +238,19 @@ pub struct DataDirArg {
     /// /consul/data.
     #[arg(long, env = "CONVENE_DATA_DIR", value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
+}
+
+#[cfg(feature = "controllers")]
+#[derive(Debug, Args)]
+pub struct SyncArgs {
+    /// The namespaces whose Pods are registered, or * for all
+    ///
+    /// Required. Separate the names with commas. Pods in these namespaces need no Consul token, and
+    /// can register under each other's service names.
+    #[arg(long, env = "CONVENE_NAMESPACES", value_name = "LIST")]
+    pub namespaces: Option<convene_controllers::sync::namespaces::Namespaces>,
+    #[command(flatten)]
+    pub data_dir: DataDirArg,
 }
 
 #[derive(Debug, Args)]

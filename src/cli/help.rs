@@ -43,7 +43,7 @@ const GROUPS: [(&str, &[(&str, &str)]); 3] = [
         &[
             ("install", "convene install /shared"),
             ("secrets", "convene secrets --config-dir=/config"),
-            ("sync", "convene sync"),
+            ("sync", "convene sync --namespaces=shop,billing"),
         ],
     ),
 ];

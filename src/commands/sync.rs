@@ -1,15 +1,14 @@
-//! `convene sync`: runs the service sync controller alongside a client agent. Exits with 64 if its
-//! own Pod is not found, and 69 if it has no access to the Kubernetes API.
+//! `convene sync`: runs the service sync controller alongside a client agent. Exits with 64 without
+//! `--namespaces` or if its own Pod is not found, and 69 if it has no access to the Kubernetes API.
 
-use crate::cli::DataDirArg;
+use crate::cli::SyncArgs;
 use crate::lifecycle::run::process::SignalReceiver;
 use crate::lifecycle::run::unless_terminated;
 use crate::settings::{Environment, Resolved, StartedAgent};
 use crate::volume::DataDir;
-use convene_consul::AgentClient;
 use convene_consul::config::DEFAULT_DATA_DIR;
-use convene_consul::http::{Endpoint, Route};
 use convene_controllers::sync::SyncController;
+use convene_controllers::sync::namespaces::Namespaces;
 use convene_kubernetes::Kube;
 use convene_report::{Failure, Reason};
 use k8s_openapi::api::core::v1::Pod;
@@ -24,46 +23,38 @@ const INITIAL_BACKOFF: Duration = Duration::from_secs(2);
 /// The maximum delay, reached for example while the ClusterRole is missing.
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
-pub(super) async fn sync(args: &DataDirArg) -> Result<ExitCode, Failure> {
+pub(super) async fn sync(args: &SyncArgs) -> Result<ExitCode, Failure> {
+    // clap's error for a required flag would not name the environment variable.
+    let namespaces = args.namespaces.clone().ok_or_else(|| {
+        Failure::new(
+            Reason::InvalidConfiguration,
+            "set --namespaces or CONVENE_NAMESPACES to the namespaces whose Pods may register \
+             services, or to * for all: docs/applications.md#register-pods-as-consul-services",
+        )
+    })?;
     let mut signals = SignalReceiver::install()?;
-    let data_dir = args.data_dir.as_deref();
+    let data_dir = args.data_dir.data_dir.as_deref();
     let data_dir = data_dir.unwrap_or(Path::new(DEFAULT_DATA_DIR));
     // No cleanup is needed on a signal: services stay registered with the agent when this process
     // exits.
-    unless_terminated(&mut signals, keep_in_sync(data_dir))
+    unless_terminated(&mut signals, keep_in_sync(data_dir, namespaces))
         .await
         .unwrap_or(Ok(ExitCode::SUCCESS))
 }
 
 /// Runs the controller. Only returns if startup fails.
-async fn keep_in_sync(data_dir: &Path) -> Result<ExitCode, Failure> {
+async fn keep_in_sync(data_dir: &Path, namespaces: Namespaces) -> Result<ExitCode, Failure> {
     let env = Environment::without_data_dir();
     let Resolved { config, consul, .. } = read_config(data_dir, &env)?;
-    warn_if_ca_missing(&consul);
     // Disable client-side retries, so that the watch reports errors such as 503 immediately.
     let kube = Kube::new(config.namespace(), false).await?;
     let pod = read_this_pod(&kube, config.pod_name()).await?;
     // Reload the agent's connection settings on every reconciliation, because the agent's container
     // may start after the controller's.
-    let controller = SyncController::new(kube, pod, || {
+    let controller = SyncController::new(kube, pod, namespaces, || {
         read_config(data_dir, &env).map_or_else(|_| consul.clone(), |reloaded| reloaded.consul)
     });
     match controller.run().await {}
-}
-
-/// Warns if HTTPS to a remote agent is unverified because no CA is set, unless the user opted out
-/// of verification.
-fn warn_if_ca_missing(agent: &AgentClient) {
-    let is_https = matches!(agent.endpoint, Endpoint::Tcp { tls: true, .. });
-    let has_ca = agent.tls.ca_file.is_some() || agent.tls.ca_path.is_some();
-    if matches!(agent.route, Route::Remote) && is_https && !has_ca && !agent.tls.unverified {
-        warn!(
-            reason = %Reason::ConfigurationUnclear,
-            "the agent's certificate is not verified, so the ACL token is exposed to any host at \
-             CONSUL_HTTP_ADDR. Set CONSUL_CACERT, or accept the risk with \
-             CONSUL_HTTP_SSL_VERIFY=false"
-        );
-    }
 }
 
 /// Fetches this Pod, retrying with exponential backoff while the Kubernetes API returns errors.

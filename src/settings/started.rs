@@ -6,7 +6,8 @@ use super::{Environment, Resolved};
 use convene_consul::config::AgentConfig;
 use convene_consul::config::command::AgentCommand;
 use convene_consul::credentials::Tls;
-use convene_consul::http::Route;
+use convene_consul::http::{Endpoint, Route};
+use convene_network::dns::Host;
 use convene_rules::volume::PersistedState;
 use std::path::PathBuf;
 
@@ -89,14 +90,20 @@ impl StartedAgent {
     pub fn resolve_for_sync(&self, env: &Environment) -> Result<Resolved, String> {
         let mut resolved = self.resolve(env);
         let consul = &mut resolved.consul;
-        if let Some(endpoint) =
-            http_addr(env).map_err(|error| format!("CONSUL_HTTP_ADDR: {error}"))?
-        {
+        let address = http_addr(env).map_err(|error| format!("CONSUL_HTTP_ADDR: {error}"))?;
+        // Even on this host, the process that listens at that address may not be the agent.
+        let must_verify = matches!(address, Some(Endpoint::Tcp { tls: true, .. }));
+        if let Some(endpoint) = address {
             consul.endpoint = endpoint;
             consul.data_dir_for_lookup = None;
         }
-        if !is_on_this_host(&consul.endpoint, env) {
-            consul.route = Route::Remote;
+        if must_verify || !is_on_this_host(&consul.endpoint, env) {
+            let name = env.variable("CONSUL_TLS_SERVER_NAME");
+            let host = name.map(str::parse::<Host>).transpose();
+            let host = host.map_err(|_| "CONSUL_TLS_SERVER_NAME: expected a hostname")?;
+            consul.route = Route::Remote {
+                server_name: host.map(|host| host.name),
+            };
         }
         Ok(resolved)
     }

@@ -269,24 +269,50 @@ fn watch_is_renewed_within_a_minute() {
 }
 
 #[test]
-fn https_to_another_host_without_a_ca_warns() {
-    for (variable, value, warnings) in [
-        ("CONSUL_CACERT", "", 1),
-        ("CONSUL_CACERT", "ca.pem", 0),
-        ("CONSUL_HTTP_SSL_VERIFY", "false", 0),
-    ] {
-        let mut node = node(|_| None);
-        // Without its Pod, `sync` exits before it contacts the agent.
-        node.kubernetes.delete("pods/consul-client-1");
-        node.sync
-            .set("CONSUL_HTTP_ADDR", "https://agent.invalid")
-            .set(variable, value);
+fn exits_without_valid_namespaces_before_it_calls_the_agent() {
+    for namespaces in ["", "shop-*"] {
+        let calls = Arc::new(AtomicUsize::new(0));
+        let seen = Arc::clone(&calls);
+        let mut node = node(move |_| {
+            seen.fetch_add(1, Ordering::Relaxed);
+            None
+        });
+        node.sync.set("CONVENE_NAMESPACES", namespaces);
         node.start_sync();
         assert_eq!(node.sync.wait_for_exit(), 64);
-        assert_eq!(
-            node.sync
-                .count_mentioning("ConfigurationUnclear", "CONSUL_CACERT"),
-            warnings
-        );
+        assert_eq!(calls.load(Ordering::Relaxed), 0);
     }
+}
+
+#[test]
+fn pod_outside_the_namespaces_gets_one_event_and_only_the_own_gate_opens() {
+    const OWN_POD: &str = "consul-client-1";
+    let paths: Arc<Mutex<Vec<String>>> = Arc::default();
+    let seen = Arc::clone(&paths);
+    let mut node = node(move |request| {
+        seen.lock().unwrap().push(request.path.clone());
+        None
+    });
+    let count = |end: &str| {
+        paths
+            .lock()
+            .unwrap()
+            .iter()
+            .filter(|it| it.ends_with(end))
+            .count()
+    };
+    let gates = json!([{"conditionType": "convene.dev/registered"}]);
+    let own_pod = json!({"spec": {"readinessGates": gates}});
+    node.kubernetes.apply(&format!("pods/{OWN_POD}"), own_pod);
+    gated_pod(&node, "guest");
+    node.pod("unannotated", true, json!({}));
+    node.sync.set("CONVENE_NAMESPACES", "shop,billing");
+    node.start_sync();
+    node.until_gate_is_open(OWN_POD);
+    node.until_event("NamespaceNotAllowed");
+    node.sync
+        .until("three rounds", || (count("/services") >= 3).then_some(()));
+    assert_eq!(node.kubernetes.events(), ["NamespaceNotAllowed"]);
+    assert_eq!(count("/register"), 0);
+    assert!(!node.gate_is_open("guest"));
 }

@@ -1,9 +1,12 @@
 //! Tests `convene sync` with a real agent and a mock Kubernetes API.
 
 use serde_json::{Value, json};
+use std::net::SocketAddr;
+use std::path::Path;
 use std::process::Command;
-use support::command::consul_binary;
+use support::command::{consul_binary, run};
 use support::deadline::BoundedOutput;
+use support::server::LocalServer;
 use support::sync::{Node, start};
 
 #[test]
@@ -244,4 +247,53 @@ fn health_is_sent_although_consul_rejects_new_metadata() {
     let moved = json!({"status": {"podIPs": [{"ip": "10.0.0.2"}]}});
     node.kubernetes.apply("pods/web-1", moved);
     node.until_instances("web", &[("web-1", "critical")]);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn https_agent_is_verified_like_by_the_consul_cli() {
+    let consul = consul_binary();
+    let [own, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let tls = |directory: &Path, arguments: &str| {
+        let mut command = Command::new(&consul);
+        command.arg("tls").args(arguments.split(' '));
+        run(command.current_dir(directory)).unwrap();
+    };
+    tls(own.path(), "ca create");
+    tls(other.path(), "ca create");
+    tls(own.path(), "cert create -server");
+    let [ca, other_ca] =
+        [&own, &other].map(|it| format!("{}/consul-agent-ca.pem", it.path().display()));
+    let files = own.path().join("dc1-server-consul-0");
+    let config = format!(
+        r#"-hcl=tls {{ https {{ cert_file = "{0}.pem", key_file = "{0}-key.pem" }} }}"#,
+        files.display()
+    );
+    let cluster = Node::with(&consul, &["-https-port=8501", &config]);
+    let address = SocketAddr::new(cluster.agent.ip, 8501);
+    const NAME: &str = "CONSUL_TLS_SERVER_NAME";
+    let cases: [(&[(&str, &str)], bool); 7] = [
+        (&[], false),
+        (&[("CONSUL_CACERT", &other_ca)], false),
+        (&[("CONSUL_CACERT", &ca), (NAME, "web")], false),
+        (&[("CONSUL_CACERT", &ca), (NAME, "server.dc1.consul")], true),
+        // The certificate lacks this IP address, but has `localhost`.
+        (&[("CONSUL_CACERT", &ca)], true),
+        (&[("SSL_CERT_FILE", &ca)], true),
+        (&[("CONSUL_HTTP_SSL_VERIFY", "false")], true),
+    ];
+    for (variables, is_trusted) in cases {
+        let mut node = Node::with_agent(LocalServer::new("unused"), address);
+        node.sync.set("CONSUL_HTTP_SSL", "true");
+        for (name, value) in variables {
+            node.sync.set(name, value);
+        }
+        node.web("web-1", true);
+        node.start_sync();
+        let is_open = node.sync.until("an open gate or an error", || {
+            let is_open = node.gate_is_open("web-1");
+            (is_open || node.sync.count("AgentUnavailable") > 0).then_some(is_open)
+        });
+        assert_eq!(is_open, is_trusted, "{variables:?}");
+    }
 }

@@ -1,7 +1,7 @@
 //! Harness for `convene sync`.
 
 use crate::http::request;
-use crate::kubernetes::Kubernetes;
+use crate::kubernetes::{Kubernetes, NAMESPACE};
 use crate::server::{LocalServer, new_ip};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
@@ -40,6 +40,7 @@ impl Node {
         );
         let mut sync = LocalServer::new("consul-client-1");
         sync.in_kubernetes(&kubernetes)
+            .set("CONVENE_NAMESPACES", NAMESPACE)
             .set("CONSUL_HTTP_ADDR", &format!("http://{address}"));
         Self {
             kubernetes,

@@ -49,9 +49,9 @@ pub struct AgentClient {
 pub enum Route {
     /// The agent runs on this host.
     Local,
-    /// The agent runs on another host, as it may for `convene sync`. Its certificate is verified if
-    /// the user configured a CA.
-    Remote,
+    /// The agent runs outside this Pod, as it may for `convene sync`. Its certificate is verified
+    /// as by the Consul CLI. `server_name` is `CONSUL_TLS_SERVER_NAME`.
+    Remote { server_name: Option<String> },
     /// Through a Service, so any server may handle a request.
     Service(Client),
     /// Through a local port that is forwarded into the agent's Pod.

@@ -17,6 +17,7 @@ pub mod rpc;
 pub mod serf_snapshot;
 pub mod sockets;
 pub mod survivors;
+mod tls;
 mod version;
 
 pub use error::Error;

@@ -5,13 +5,12 @@
 //! header and the arguments, and a response is a header and the result (Consul 1.22.6). Most
 //! methods require no token.
 
-mod tls;
-
-pub use tls::{diagnose_certificate, is_certificate_untrusted};
+pub use crate::tls::{diagnose_certificate, is_certificate_untrusted};
 
 use crate::credentials::certificates::{CertificateCache, Certificates};
 use crate::credentials::{Secret, Tls, load_token};
 use crate::responses::{Leader, Peers, RaftConfiguration};
+use crate::tls::{PeerVerifier, client_config, tls_config, tls_error};
 use crate::{AgentClient, CaRoots, DataIndexes, Error, RaftServer, RaftStats};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -22,7 +21,6 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tls::{PeerVerifier, client_config, tls_config, tls_error};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;

@@ -7,8 +7,9 @@
 
 pub mod annotations;
 pub mod changes;
+pub mod namespaces;
 
-use annotations::{PodServices, closed_gates, is_managed_by_sync, parse_services};
+use annotations::{PodServices, closed_gates, is_annotated, is_managed_by_sync, parse_services};
 use changes::{AcceptedServices, Rejection, Rejections, ServiceChange, changes, outdated};
 use convene_consul::credentials::{Secret, TokenSource};
 use convene_consul::{AgentClient, Error, Health, RegisteredService, Service};
@@ -21,6 +22,7 @@ use futures_util::{FutureExt, Stream, StreamExt, TryStreamExt, stream};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use kube::runtime::{WatchStreamExt, reflector, watcher};
+use namespaces::Namespaces;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::pin::pin;
@@ -51,6 +53,7 @@ pub struct SyncController<A> {
     /// The Pod that runs `convene sync`. Its readiness gate opens once all of the node's services
     /// are in Consul's catalog.
     own_pod: Pod,
+    namespaces: Namespaces,
     /// Returns a client for the node's agent. Called on every reconciliation, because the agent's
     /// connection settings may be written after this process starts.
     new_agent_client: A,
@@ -71,10 +74,11 @@ pub struct SyncController<A> {
 }
 
 impl<A: Fn() -> AgentClient> SyncController<A> {
-    pub fn new(kube: Kube, own_pod: Pod, new_agent_client: A) -> Self {
+    pub fn new(kube: Kube, own_pod: Pod, namespaces: Namespaces, new_agent_client: A) -> Self {
         Self {
             kube,
             own_pod,
+            namespaces,
             new_agent_client,
             sent: AcceptedServices::new(),
             rejections: Rejections::new(),
@@ -135,16 +139,29 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
         }
     }
 
-    /// Parses a Pod's annotations. This controller's own Pod has no services, and can use the
-    /// readiness gate without any annotation.
-    fn parse_pod(&self, pod: &Pod) -> PodServices {
+    /// Parses a Pod's annotations, or returns `None` if its namespace is not allowed. This
+    /// controller's own Pod has no services, and can use the readiness gate in any namespace and
+    /// without any annotation.
+    fn parse_pod(&mut self, pod: &Pod) -> Option<PodServices> {
         if self.is_own_pod(pod) {
-            return PodServices {
+            return Some(PodServices {
                 is_ready: true,
                 ..PodServices::default()
-            };
+            });
         }
-        parse_services(pod)
+        let namespace = pod.namespace().unwrap_or_default();
+        if self.namespaces.contains(&namespace) {
+            return Some(parse_services(pod));
+        }
+        if is_annotated(pod) {
+            let message = format!(
+                "this Pod is not registered in Consul, because the namespace {namespace} is not \
+                 in --namespaces of `convene sync` (CONVENE_NAMESPACES, or the chart's \
+                 sync.namespaces)"
+            );
+            self.publish(pod, Reason::NamespaceNotAllowed, &message);
+        }
+        None
     }
 
     /// Returns a client for the node's agent, which keeps the last token while the token's file is
@@ -180,9 +197,13 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
     /// failed or any Pod is still waiting for its gate.
     async fn reconcile(&mut self, pods: &[Arc<Pod>]) -> bool {
         let agent = self.agent_client();
+        self.published.retain(|uid, _| {
+            pods.iter()
+                .any(|pod| pod.metadata.uid.as_ref() == Some(uid))
+        });
         let pods: Vec<(&Pod, PodServices)> = pods
             .iter()
-            .map(|pod| (&**pod, self.parse_pod(pod)))
+            .filter_map(|pod| Some((&**pod, self.parse_pod(pod)?)))
             .collect();
         let apply_result = self.apply(&agent, &pods).await;
         let all_gates_open = if apply_result.is_ok() {
@@ -190,12 +211,11 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
         } else {
             apply_result.map(|()| false)
         };
-        self.published.retain(|uid, _| {
-            pods.iter()
-                .any(|(pod, _)| pod.metadata.uid.as_ref() == Some(uid))
-        });
         all_gates_open.unwrap_or_else(|error| {
-            let (reason, message) = (agent_error_reason(&error), error_chain(&error));
+            let (reason, mut message) = (agent_error_reason(&error), error_chain(&error));
+            if error.is_certificate_rejected() {
+                message += ". Check CONSUL_CACERT and CONSUL_TLS_SERVER_NAME";
+            }
             // Only publish Events on waiting Pods, because the others are unaffected.
             for (pod, _) in pods.iter().filter(is_waiting_for_gate) {
                 self.publish(pod, reason, &message);

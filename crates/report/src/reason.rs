@@ -281,6 +281,10 @@ reasons! {
     /// Pods](labels.md#annotations-for-application-pods), or [how a server
     /// stops](servers.md#shutdown) for `convene.dev/leave`.
     AnnotationInvalid => Usage,
+    /// The Pod has service annotations, but `convene sync` does not register Pods of its namespace,
+    /// and leaves their readiness gates alone. To do: If you trust the namespace, [add it to the
+    /// list](../applications.md#register-pods-as-consul-services).
+    NamespaceNotAllowed => Usage,
     /// The agent rejected a request to register or look up the Pod's service. To do: If Consul uses
     /// ACLs, attach the required [policy](../security.md#tokens) to the token of `convene sync`.
     /// Otherwise correct the service as described in the message.
@@ -336,6 +340,10 @@ reasons! {
     /// An existing Service has the name that convene needs for a per-Pod Service. To do: Keep the
     /// Service, since a server may advertise its address, and add convene to the manifest by hand.
     ServiceExists => Negative,
+    /// Another workload uses the servers' ServiceAccount, so convene's Role would let it take over
+    /// the servers. To do: Give the servers a ServiceAccount of their own, as described in the
+    /// message.
+    ServiceAccountShared => Negative,
     /// `--init-container`, `--token-secret` or `--pod-services=false` conflicts with the manifest.
     /// To do: Change the manifest as described in the message, or omit the flag.
     FlagConflict => Negative,

@@ -16,7 +16,12 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// its server confirms that.
 pub async fn fetch(address: SocketAddr) -> Option<PeerDiskStatus> {
     let ip = address.ip().to_string();
-    let peer = AgentClient::new(Route::Remote, false, &ip, address.port());
+    let peer = AgentClient::new(
+        Route::Remote { server_name: None },
+        false,
+        &ip,
+        address.port(),
+    );
     peer.get_with_timeout("/disk", REQUEST_TIMEOUT).await.ok()
 }
 

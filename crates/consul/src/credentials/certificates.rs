@@ -37,12 +37,11 @@ impl Tls {
 
 impl Certificates {
     pub fn read(tls: &Tls) -> Result<Self, Error> {
-        let mut certificates = Self::read_identity(tls)?;
-        for file in ca_files(tls)? {
-            certificates.ca_bundle.extend(read(&file)?);
-            certificates.ca_bundle.push(b'\n');
-        }
-        Ok(certificates)
+        let identity = Self::read_identity(tls)?.identity;
+        Ok(Self {
+            ca_bundle: read_ca_bundle(tls)?,
+            identity,
+        })
     }
 
     /// Reads only the client certificate and key. Returns no certificates unless both are
@@ -120,6 +119,16 @@ impl CertificateCache {
     fn lock(&self) -> MutexGuard<'_, CacheState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Concatenates the CA files.
+pub(crate) fn read_ca_bundle(tls: &Tls) -> Result<Vec<u8>, Error> {
+    let mut bundle = Vec::new();
+    for file in ca_files(tls)? {
+        bundle.extend(read(&file)?);
+        bundle.push(b'\n');
+    }
+    Ok(bundle)
 }
 
 /// Appends the file paths to a TLS error.

@@ -1,10 +1,11 @@
 //! Builds the HTTP clients behind [`super::AgentClient`].
 
 use crate::Error;
-use crate::credentials::{Tls, ca_files, file_error, read};
+use crate::credentials::Tls;
+use crate::tls::{PeerVerifier, client_config};
 use convene_network::dns::Dns;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
-use reqwest::{Certificate, Client, ClientBuilder, Identity, redirect};
+use reqwest::{Client, ClientBuilder, Identity, redirect};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -74,22 +75,14 @@ pub(super) fn cached_local_client(identity: Option<&[u8]>) -> Result<Client, Err
     Ok(client)
 }
 
-/// Builds a TLS client for an agent on another host.
-pub(super) fn remote_client(tls: &Tls, identity: Option<&[u8]>) -> Result<Client, Error> {
-    let mut roots = Vec::new();
-    for file in ca_files(tls)? {
-        let certificates = Certificate::from_pem_bundle(&read(&file)?);
-        roots.extend(certificates.map_err(|error| file_error(&file, root_cause(&error)))?);
-    }
-    let builder = base_builder(identity)?;
-    if roots.is_empty() || tls.unverified {
-        // The user configured no CA, or disabled verification.
-        return build(builder.tls_danger_accept_invalid_certs(true));
-    }
-    // Verify the CA but not the hostname, because an agent's certificate does not include its
-    // node's IP address.
-    let builder = builder.tls_danger_accept_invalid_hostnames(true);
-    build(builder.tls_certs_only(roots))
+/// Builds a TLS client for an agent outside this Pod.
+pub(super) fn remote_client(
+    tls: &Tls,
+    server_name: Option<&str>,
+    identity: Option<&[u8]>,
+) -> Result<Client, Error> {
+    let config = client_config(PeerVerifier::for_agent(tls, server_name)?, identity)?;
+    build(base_builder(None)?.tls_backend_preconfigured(config))
 }
 
 pub(super) fn build(builder: ClientBuilder) -> Result<Client, Error> {

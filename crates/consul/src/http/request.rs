@@ -12,6 +12,10 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
+/// The maximum size of a response other than a snapshot. That is 13 kB for each of 10,000 services
+/// on one node, which typically need under 1 kB.
+const MAX_RESPONSE_SIZE: usize = 128 << 20;
+
 #[derive(Clone)]
 pub(super) struct Request<'a> {
     pub method: Method,
@@ -25,10 +29,7 @@ impl Request<'_> {
     pub async fn send(self, agent: &AgentClient, client: &Client) -> Result<Vec<u8>, Error> {
         let timeout = self.timeout;
         let (url, response) = self.open(agent, client).await?;
-        let body = response.bytes().await;
-        Ok(body
-            .map_err(|error| request_error(url, timeout, &error))?
-            .to_vec())
+        read_body(response, &url, timeout).await
     }
 
     /// Sends the request, and returns its URL as shown in errors and the response with its body
@@ -61,7 +62,7 @@ impl Request<'_> {
             .map_err(to_error)?;
         let status = response.status();
         if status != StatusCode::OK {
-            let body = response.bytes().await.map_err(to_error)?;
+            let body = read_body(response, &url, timeout).await?;
             return Err(Error::Status {
                 url,
                 status: status.as_u16(),
@@ -70,6 +71,21 @@ impl Request<'_> {
         }
         Ok((url, response))
     }
+}
+
+async fn read_body(mut response: Response, url: &str, timeout: Duration) -> Result<Vec<u8>, Error> {
+    let to_error = |error| request_error(url.to_owned(), timeout, &error);
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await.map_err(to_error)? {
+        if body.len() + chunk.len() > MAX_RESPONSE_SIZE {
+            return Err(Error::Unexpected {
+                url: url.to_owned(),
+                reason: format!("it is larger than {} MiB", MAX_RESPONSE_SIZE >> 20),
+            });
+        }
+        body.extend_from_slice(&chunk);
+    }
+    Ok(body)
 }
 
 fn token_header(token: &TokenSource) -> Result<Option<HeaderValue>, Error> {
@@ -141,4 +157,40 @@ fn one_line(body: &[u8]) -> String {
         .chars()
         .take(300)
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::Route;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, repeat};
+    use tokio::net::TcpListener;
+
+    /// Returns the size of a response with this status and size, which has no `Content-Length`.
+    async fn fetch(status: u16, size: usize) -> Result<usize, Error> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        tokio::spawn(async move {
+            let (mut stream, _) = listener.accept().await?;
+            let _ = stream.read(&mut [0; 1024]).await?;
+            let header = format!("HTTP/1.0 {status} Any\r\n\r\n");
+            stream.write_all(header.as_bytes()).await?;
+            copy(&mut repeat(b'a').take(size as u64), &mut stream).await
+        });
+        let agent = AgentClient::new(Route::Local, false, "127.0.0.1", port);
+        let body = agent.call(Method::GET, "/", Duration::from_mins(5)).await?;
+        Ok(body.len())
+    }
+
+    #[tokio::test]
+    async fn response_size_is_limited() {
+        assert_eq!(fetch(200, 50 << 20).await.unwrap(), 50 << 20);
+        for status in [200, 500] {
+            let result = fetch(status, MAX_RESPONSE_SIZE + 1).await;
+            assert!(
+                matches!(result, Err(Error::Unexpected { .. })),
+                "{result:?}"
+            );
+        }
+    }
 }

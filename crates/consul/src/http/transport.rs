@@ -179,10 +179,12 @@ impl AgentClient {
                     build(base_builder(None)?).map(|client| PLAIN.get_or_init(|| client).clone())
                 }
             },
-            Endpoint::Tcp { .. } if matches!(self.route, Route::Remote) => {
-                remote_client(&self.tls, identity)
-            }
-            Endpoint::Tcp { .. } => cached_local_client(identity),
+            Endpoint::Tcp { .. } => match &self.route {
+                Route::Remote { server_name } => {
+                    remote_client(&self.tls, server_name.as_deref(), identity)
+                }
+                _ => cached_local_client(identity),
+            },
         }
     }
 }

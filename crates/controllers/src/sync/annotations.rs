@@ -29,6 +29,10 @@ const PREFIXES: [(&str, &str); 2] = [
 const DEFAULT_TTL: Duration = Duration::from_mins(10);
 /// The minimum check TTL. A shorter one could expire between two updates.
 const MIN_TTL: Duration = Duration::from_secs(15);
+/// The maximum number of a Pod's services. Each has its own copy of the tags and the metadata.
+const MAX_NAMES: usize = 64;
+/// The maximum number of items in any other list, such as a service's tags.
+const MAX_ITEMS: usize = 256;
 
 /// The services that a Pod's annotations define, and any errors in those annotations.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -68,13 +72,22 @@ pub fn closed_gates(pod: &Pod) -> Vec<&'static str> {
         .collect()
 }
 
+/// Whether a Pod names any service.
+pub fn is_annotated(pod: &Pod) -> bool {
+    prefixes_of(pod).is_some()
+}
+
+/// Returns the entry of [`PREFIXES`] under which a Pod names its services.
+fn prefixes_of(pod: &Pod) -> Option<(&'static str, &'static str)> {
+    PREFIXES
+        .into_iter()
+        .find(|(prefix, _)| !split(annotation(pod, &format!("{prefix}/service-names"))).is_empty())
+}
+
 /// Parses a Pod's annotations into its services. Only a running Pod with an IP address has any.
 pub fn parse_services(pod: &Pod) -> PodServices {
     let mut parsed = PodServices::default();
-    let prefixes = PREFIXES
-        .into_iter()
-        .find(|(prefix, _)| !split(annotation(pod, &format!("{prefix}/service-names"))).is_empty());
-    let Some((annotation_prefix, service_id_prefix)) = prefixes else {
+    let Some((annotation_prefix, service_id_prefix)) = prefixes_of(pod) else {
         if let Some(gate) = closed_gates(pod).first() {
             parsed.errors.insert(format!(
                 "the readiness gate {gate} needs the annotation convene.dev/service-names"
@@ -97,6 +110,13 @@ pub fn parse_services(pod: &Pod) -> PodServices {
     let Some(address) = addresses(pod).first().copied() else {
         return parsed;
     };
+    let names = split(annotations.get("service-names"));
+    if names.len() > MAX_NAMES {
+        parsed.errors.insert(format!(
+            "service-names has more than {MAX_NAMES} names, so no service is registered"
+        ));
+        return parsed;
+    }
     parsed.is_ready = !is_terminating(pod)
         && is_ready_except_for_consul(pod, &split(annotations.get("container-exclude")));
     let health = if parsed.is_ready {
@@ -104,31 +124,42 @@ pub fn parse_services(pod: &Pod) -> PodServices {
     } else {
         Health::Critical
     };
-    for name in split(annotations.get("service-names"))
-        .into_iter()
-        .collect::<BTreeSet<_>>()
-    {
-        if name.len() > 63
-            || !name
-                .bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
-        {
-            let allowed = "at most 63 letters, digits, dashes and underscores";
-            parsed.errors.insert(format!(
-                "Consul's DNS cannot resolve the service name {name:?}: use {allowed}"
-            ));
-        }
+    for name in BTreeSet::from_iter(names) {
         match annotations.service(&name, address, health, &mut parsed.errors) {
             Ok(service) => parsed.services.push(service),
             Err(error) => {
                 parsed.is_ready = false;
-                parsed
-                    .errors
-                    .insert(format!("{error}, so the service {name} is not registered"));
+                parsed.errors.insert(format!(
+                    "{error}, so the service {name:?} is not registered"
+                ));
             }
         }
     }
     parsed
+}
+
+/// Rejects a name that must not be registered. `id` is the service ID, which contains the name.
+fn check_name(name: &str, id: &str) -> Result<(), &'static str> {
+    // Consul's DNS and catalog ignore case.
+    if name.eq_ignore_ascii_case("consul") {
+        return Err("the name is reserved for Consul's servers");
+    }
+    // The ID becomes part of a URL path, which Consul normalizes, and rejects if it is unprintable.
+    let is_printable = |it: char| it == ' ' || it.is_ascii_graphic() || it.is_alphanumeric();
+    if !id.chars().all(is_printable) || id.split('/').any(|it| ["", ".", ".."].contains(&it)) {
+        return Err(
+            "Consul could not deregister a name with a line break, another special character, \
+             `//`, `/./` or `/../` (separate several names with commas)",
+        );
+    }
+    Ok(())
+}
+
+fn is_dns_label(name: &str) -> bool {
+    name.len() <= 63
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
 }
 
 /// Whether all containers except the `excluded` ones are ready, and all readiness gates other than
@@ -159,11 +190,15 @@ fn containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
         .chain(sidecars.filter(|container| container.restart_policy.as_deref() == Some("Always")))
 }
 
-/// Splits a comma-separated list, and trims each item. `\,` is a literal comma.
+/// Splits a comma-separated list, and trims each item. `\,` is a literal comma. Stops at the first
+/// item beyond [`MAX_ITEMS`].
 fn split(text: Option<&str>) -> Vec<String> {
     let parts = text.unwrap_or_default().replace("\\,", "\0");
     let parts = parts.split(',').map(|part| part.trim().replace('\0', ","));
-    parts.filter(|part| !part.is_empty()).collect()
+    parts
+        .filter(|part| !part.is_empty())
+        .take(MAX_ITEMS + 1)
+        .collect()
 }
 
 impl Annotations<'_> {
@@ -178,8 +213,17 @@ impl Annotations<'_> {
             .or_else(|| self.get(name))
     }
 
+    /// Returns the items of a list for one service, unless there are too many.
+    fn list_for_service(&self, name: &str, service: &str) -> Result<Vec<String>, String> {
+        let items = split(self.get_for_service(name, service));
+        if items.len() > MAX_ITEMS {
+            return Err(format!("{name} has more than {MAX_ITEMS} items"));
+        }
+        Ok(items)
+    }
+
     /// Builds one service. Invalid optional annotations are added to `errors` and ignored. Fails
-    /// only if the port cannot be resolved.
+    /// if the name is refused, a list is too long, or the port cannot be resolved.
     fn service(
         &self,
         name: &str,
@@ -191,6 +235,14 @@ impl Annotations<'_> {
             self.pod.namespace().unwrap_or_default(),
             self.pod.name_any(),
         );
+        let id = format!("{}_{name}_{namespace}_{pod_name}", self.service_id_prefix);
+        check_name(name, &id)?;
+        if !is_dns_label(name) {
+            errors.insert(format!(
+                "Consul's DNS cannot resolve the service name {name:?}: use at most 63 letters, \
+                 digits, dashes and underscores"
+            ));
+        }
         let built_in = [
             (SOURCE_META_KEY, "convene"),
             ("external-source", "kubernetes"),
@@ -208,7 +260,7 @@ impl Annotations<'_> {
             ];
             meta.extend(keys.map(|(key, value)| (format!("external-k8s-{key}"), value.clone())));
         }
-        for pair in split(self.get_for_service("service-meta", name)) {
+        for pair in self.list_for_service("service-meta", name)? {
             match pair.split_once(':') {
                 Some((key, value)) => {
                     _ = meta
@@ -239,11 +291,11 @@ impl Annotations<'_> {
                 DEFAULT_TTL
             });
         Ok(Service {
-            id: format!("{}_{name}_{namespace}_{pod_name}", self.service_id_prefix),
+            id,
             name: name.to_owned(),
             address,
             port: self.port(name)?,
-            tags: split(self.get_for_service("service-tags", name)),
+            tags: self.list_for_service("service-tags", name)?,
             meta,
             ttl: ttl.max(MIN_TTL),
             health,
@@ -377,6 +429,67 @@ mod tests {
                     "{prefixed}"
                 );
             }
+        }
+    }
+
+    #[test]
+    fn reserved_and_irremovable_names_are_refused_and_keep_the_gate_closed() {
+        let refused = [
+            "consul",
+            "ConSul",
+            "a\nb",
+            "a\tb",
+            "a\x1bb",
+            "a\u{a0}b",
+            "a\u{200b}b",
+            "http://a",
+            "a/../b",
+            "a/./b",
+        ];
+        let accepted = [
+            "consul-ui",
+            "team/web",
+            "a b",
+            "café",
+            "..",
+            "../a",
+            "a/",
+            "a%2F?#",
+        ];
+        for name in refused.into_iter().chain(accepted) {
+            let parsed = parse_json(&pod(
+                json!({"convene.dev/service-names": format!("web,{name}")}),
+            ));
+            let is_accepted = accepted.contains(&name);
+            assert_eq!(
+                (parsed.services.len(), parsed.is_ready),
+                (1 + usize::from(is_accepted), is_accepted),
+                "{name:?}"
+            );
+            assert!(is_accepted || parsed.errors.len() == 1, "{name:?}");
+        }
+    }
+
+    #[test]
+    fn lists_are_limited() {
+        let list = |count: usize, suffix: &str| {
+            Vec::from_iter((0..count).map(|number| format!("x{number}{suffix}"))).join(",")
+        };
+        for (names, tags, meta, expected) in [
+            (64, 256, 256, (64, 0)),
+            (65, 1, 1, (0, 1)),
+            (5000, 5000, 1, (0, 1)),
+            (1, 257, 1, (0, 1)),
+            (1, 1, 257, (0, 1)),
+        ] {
+            let parsed = parse_json(&pod(json!({
+                "convene.dev/service-names": list(names, ""),
+                "convene.dev/service-tags": list(tags, ""),
+                "convene.dev/service-meta": list(meta, ":a"),
+            })));
+            assert_eq!((parsed.services.len(), parsed.errors.len()), expected);
+            assert_eq!(parsed.is_ready, parsed.errors.is_empty());
+            assert!(parsed.services.iter().all(|it| it.tags.len() == tags));
         }
     }
 

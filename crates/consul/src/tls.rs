@@ -1,8 +1,8 @@
-//! TLS client config for connections to the server RPC port.
+//! TLS client config for connections to the server RPC port, and to the API of a remote agent.
 
 use crate::Error;
 use crate::credentials::Tls;
-use crate::credentials::certificates::Certificates;
+use crate::credentials::certificates::{Certificates, read_ca_bundle};
 use convene_network::certificate::{
     REISSUE_COMMAND, REISSUE_PRECAUTION, ca_validity, check_issuer, check_server_use,
     find_unsupported,
@@ -18,11 +18,17 @@ use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, OtherError, RootCertStore,
     SignatureScheme,
 };
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
+
+/// The system's CA certificates, or those in `SSL_CERT_FILE` and `SSL_CERT_DIR`.
+static SYSTEM_ROOTS: LazyLock<Vec<CertificateDer<'static>>> =
+    LazyLock::new(|| rustls_native_certs::load_native_certs().certs);
 
 /// How much of a server's certificate is verified.
 #[derive(Debug)]
-pub(super) enum PeerVerifier {
+pub(crate) enum PeerVerifier {
+    /// For an agent's API. The name replaces the hostname of the connection.
+    Agent(Roots, Option<ServerName<'static>>),
     CaAndHostname(Roots),
     CaOnly(Roots),
     Disabled,
@@ -30,7 +36,7 @@ pub(super) enum PeerVerifier {
 
 /// The certificates in the CA files.
 #[derive(Debug)]
-pub(super) struct Roots(Vec<CertificateDer<'static>>);
+pub(crate) struct Roots(Vec<CertificateDer<'static>>);
 
 impl Roots {
     /// Verifies that a server certificate chains to a root that is [fit](check_issuer) at `now`. If
@@ -73,7 +79,7 @@ impl Roots {
 impl PeerVerifier {
     /// Verifies peers as Consul does: always against the CA, and by hostname only if
     /// `verify_server_hostname` is set.
-    pub(super) fn new(tls: &Tls, ca_bundle: &[u8]) -> Result<Self, Error> {
+    pub(crate) fn new(tls: &Tls, ca_bundle: &[u8]) -> Result<Self, Error> {
         let roots = Roots(parse_certificates(ca_bundle)?);
         if roots.0.is_empty() {
             let reason = "the CA file has no certificate".to_owned();
@@ -85,9 +91,45 @@ impl PeerVerifier {
             Self::CaAndHostname(roots)
         })
     }
+
+    /// Verifies an agent as the Consul CLI does: against the configured CA, or else the system's.
+    pub(crate) fn for_agent(tls: &Tls, server_name: Option<&str>) -> Result<Self, Error> {
+        if tls.unverified {
+            return Ok(Self::Disabled);
+        }
+        let roots = if tls.ca_file.is_some() || tls.ca_path.is_some() {
+            parse_certificates(&read_ca_bundle(tls)?)?
+        } else {
+            SYSTEM_ROOTS.clone()
+        };
+        let name = server_name.map(|name| ServerName::try_from(name.to_owned()));
+        Ok(Self::Agent(
+            Roots(roots),
+            name.transpose().map_err(tls_error)?,
+        ))
+    }
+
+    fn verify_name(
+        &self,
+        certificate: &ParsedCertificate<'_>,
+        host: &ServerName<'_>,
+    ) -> Result<(), rustls::Error> {
+        match (self, host) {
+            (Self::CaOnly(_) | Self::Disabled, _) => Ok(()),
+            (Self::Agent(_, Some(name)), _) => verify_server_name(certificate, name),
+            // An agent's certificate rarely has its node's IP address, but always `localhost`.
+            (Self::Agent(_, None), ServerName::IpAddress(_))
+                if ServerName::try_from("localhost")
+                    .is_ok_and(|name| verify_server_name(certificate, &name).is_ok()) =>
+            {
+                Ok(())
+            }
+            _ => verify_server_name(certificate, host),
+        }
+    }
 }
 
-pub(super) fn tls_config(tls: &Tls, certificates: &Certificates) -> Result<ClientConfig, Error> {
+pub(crate) fn tls_config(tls: &Tls, certificates: &Certificates) -> Result<ClientConfig, Error> {
     let verifier = PeerVerifier::new(tls, &certificates.ca_bundle)?;
     client_config(verifier, certificates.identity.as_deref())
 }
@@ -181,7 +223,7 @@ fn parse_certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error>
 }
 
 /// Builds a config with the given verifier. `identity` is a PEM client certificate and key.
-pub(super) fn client_config(
+pub(crate) fn client_config(
     verifier: PeerVerifier,
     identity: Option<&[u8]>,
 ) -> Result<ClientConfig, Error> {
@@ -198,7 +240,7 @@ pub(super) fn client_config(
     builder.with_client_auth_cert(chain, key).map_err(tls_error)
 }
 
-pub(super) fn tls_error(error: impl std::error::Error) -> Error {
+pub(crate) fn tls_error(error: impl std::error::Error) -> Error {
     Error::Tls {
         reason: error.to_string(),
     }
@@ -217,7 +259,8 @@ impl ServerCertVerifier for PeerVerifier {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let (Self::CaAndHostname(roots) | Self::CaOnly(roots)) = self else {
+        let (Self::Agent(roots, _) | Self::CaAndHostname(roots) | Self::CaOnly(roots)) = self
+        else {
             return Ok(ServerCertVerified::assertion());
         };
         let certificate = ParsedCertificate::try_from(end_entity)?;
@@ -228,9 +271,7 @@ impl ServerCertVerifier for PeerVerifier {
         } else {
             roots.verify_chain(&certificate, intermediates, now)?;
         }
-        if matches!(self, Self::CaAndHostname(_)) {
-            verify_server_name(&certificate, name)?;
-        }
+        self.verify_name(&certificate, name)?;
         Ok(ServerCertVerified::assertion())
     }
 
