@@ -31,7 +31,10 @@ spec:
 /// Returns a manifest with this many lines or objects.
 type Generator = fn(usize) -> String;
 
-const INPUTS: [(&str, Generator); 3] = [
+const INPUTS: [(&str, Generator); 4] = [
+    ("unquoted commit hashes", |count| {
+        "- 12e4567\n".repeat(count)
+    }),
     ("lines of a start script", long_script),
     ("objects in an exported List", exported_list),
     ("workloads with a client agent", with_clients),

@@ -3,8 +3,9 @@
 //! with 64 if the manifest cannot be read or parsed.
 
 use crate::cli::tools::InjectArgs;
-use convene_inject::{Options, inject_with_options};
+use convene_inject::{MAX_EXPANDED_SIZE, Options, inject_with_options};
 use convene_report::{Failure, Reason, terminal};
+use std::fs::File;
 use std::io::{Error, ErrorKind, IsTerminal, Read, Write, stderr, stdin, stdout};
 use std::path::Path;
 use std::process::ExitCode;
@@ -37,11 +38,15 @@ pub(super) fn inject(args: &InjectArgs) -> Result<ExitCode, Failure> {
 }
 
 fn read(file: &Path) -> Result<String, Error> {
-    let bytes = if file.as_os_str() == "-" {
-        read_stdin()?
-    } else {
-        std::fs::read(file)?
-    };
+    let mut bytes = Vec::new();
+    let mut input = open(file)?.take(MAX_EXPANDED_SIZE as u64 + 1);
+    if input.read_to_end(&mut bytes)? > MAX_EXPANDED_SIZE {
+        return Err(Error::other(format!(
+            "the manifest is larger than {} MB: pass only the servers' StatefulSet and its related \
+             objects",
+            MAX_EXPANDED_SIZE / 1_000_000
+        )));
+    }
     let text = decode(bytes).ok_or_else(|| Error::other("the manifest is not valid UTF-8"))?;
     if text.trim().is_empty() {
         return Err(Error::other(
@@ -52,15 +57,16 @@ fn read(file: &Path) -> Result<String, Error> {
     Ok(text)
 }
 
-fn read_stdin() -> Result<Vec<u8>, Error> {
+fn open(file: &Path) -> Result<Box<dyn Read>, Error> {
+    if file.as_os_str() != "-" {
+        return Ok(Box::new(File::open(file)?));
+    }
     if stdin().is_terminal() {
         return Err(Error::other(
             "no manifest given: pass a file, or pipe the manifest to standard input",
         ));
     }
-    let mut bytes = Vec::new();
-    stdin().read_to_end(&mut bytes)?;
-    Ok(bytes)
+    Ok(Box::new(stdin()))
 }
 
 /// Decodes UTF-8, or UTF-16 with a byte order mark, which is what PowerShell writes.

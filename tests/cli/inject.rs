@@ -213,3 +213,13 @@ fn report_fits_a_terminal_and_is_not_wrapped_for_a_pipe() {
     assert!((61..=100).contains(&widest(160, "")));
     assert!(widest(60, "| cat") > 100);
 }
+
+#[test]
+fn endless_input_is_refused() {
+    let mut command = Command::new("sh");
+    let script = r#"ulimit -v 1000000 && exec "$0" inject --image=a /dev/zero"#;
+    command.args(["-c", script, env!("CARGO_BIN_EXE_convene")]);
+    let output = command.bounded_output().unwrap();
+    assert_eq!(output.status.code(), Some(64));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("256 MB"));
+}

@@ -36,6 +36,9 @@ impl Manifest {
         if text.contains('\r') && !text.contains('\n') {
             return Self::read(&text.replace('\r', "\n"));
         }
+        if text.trim_start().starts_with(['{', '[']) {
+            yaml::check_json_limits(text)?;
+        }
         if let Some(value) = parse_json(text) {
             let documents = vec![Document::new(text, value)];
             return Ok(Self {

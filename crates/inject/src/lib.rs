@@ -29,6 +29,7 @@ mod version;
 mod yaml;
 
 pub use options::{Options, SecretKey};
+pub use yaml::MAX_EXPANDED_SIZE;
 
 use convene_report::Failure;
 use convene_report::terminal::fitted;

@@ -1,6 +1,7 @@
 //! The second stage: decides what to change, or refuses. The [`Plan`] holds every decision, so
 //! applying it needs no further look at the input.
 
+mod account;
 pub mod binary;
 mod companions;
 mod failover;

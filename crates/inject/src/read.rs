@@ -70,8 +70,8 @@ impl<'a> Servers<'a> {
                     Reason::CommandUnclear,
                     &format!(
                         "cannot tell whether the container {} runs a Consul server, because a \
-                         quote or a substitution on line {line} of its script has no end: correct \
-                         or simplify that command",
+                         quote or a substitution on line {line} of its script has no end, or is \
+                         nested too deeply: correct or simplify that command",
                         server.container()["name"]
                     ),
                 ));

@@ -2,12 +2,17 @@
 
 use convene_report::{Failure, Reason};
 use serde_json::Value;
-use serde_saphyr::granit_parser::{self, Event, Parser};
+use serde_saphyr::budget::{Budget, EnforcingPolicy, check_yaml_budget};
+use serde_saphyr::granit_parser::{self, Event, Parser, ScalarStyle};
 use serde_saphyr::{DuplicateKeyPolicy, Error, UserMessageFormatter, budget, options, ser_options};
 
 /// How many bytes a manifest may have once its aliases are expanded. A small file can otherwise
 /// exhaust the memory.
 pub const MAX_EXPANDED_SIZE: usize = 256_000_000;
+/// How many levels a document may have. The parser recurses into each.
+const MAX_DEPTH: usize = 255;
+/// How many keys and values a document may have. Each takes far more memory than its text.
+const MAX_VALUES: usize = 1_000_000;
 
 pub fn is_separator(line: &str) -> bool {
     line.strip_prefix("---")
@@ -48,20 +53,7 @@ pub fn parse(text: &str, preceding_lines: usize) -> Result<Value, Failure> {
         return Ok(Value::Null);
     }
     let options = options! {
-        // The other default limits would reject large manifests that kubectl accepts.
-        budget: budget! {
-            max_total_scalar_bytes: MAX_EXPANDED_SIZE,
-            enforce_alias_anchor_ratio: false,
-            max_aliases: usize::MAX,
-            max_anchors: usize::MAX,
-            max_depth: usize::MAX,
-            max_events: usize::MAX,
-            max_merge_keys: usize::MAX,
-            max_nodes: usize::MAX,
-            max_recorded_anchor_bytes: MAX_EXPANDED_SIZE,
-            max_recorded_anchor_events: usize::MAX,
-            max_total_comment_bytes: usize::MAX,
-        },
+        budget: limits(),
         duplicate_keys: DuplicateKeyPolicy::LastWins,
         emit_comments: false,
         legacy_octal_numbers: true,
@@ -69,8 +61,11 @@ pub fn parse(text: &str, preceding_lines: usize) -> Result<Value, Failure> {
     let mut text = text.to_owned();
     let result = loop {
         let result = serde_saphyr::from_str_with_options(&text, options.clone());
-        let location = result.as_ref().err().and_then(Error::location);
-        match location.and_then(|at| quote_string_at(&text, at.line(), at.column())) {
+        match result
+            .as_ref()
+            .err()
+            .and_then(|error| quote_strings(&text, error))
+        {
             Some(quoted) => text = quoted,
             None => break result,
         }
@@ -100,6 +95,32 @@ pub fn parse(text: &str, preceding_lines: usize) -> Result<Value, Failure> {
     })
 }
 
+/// Returns the parser's limits. Its defaults would reject large manifests that kubectl accepts.
+fn limits() -> Option<Budget> {
+    budget! {
+        max_total_scalar_bytes: MAX_EXPANDED_SIZE,
+        enforce_alias_anchor_ratio: false,
+        max_aliases: usize::MAX,
+        max_anchors: usize::MAX,
+        max_depth: MAX_DEPTH,
+        max_events: usize::MAX,
+        max_merge_keys: usize::MAX,
+        max_nodes: MAX_VALUES,
+        max_recorded_anchor_bytes: MAX_EXPANDED_SIZE,
+        max_recorded_anchor_events: usize::MAX,
+        max_total_comment_bytes: usize::MAX,
+    }
+}
+
+/// Applies the limits of a YAML document to JSON, without building its values.
+pub fn check_json_limits(text: &str) -> Result<(), Failure> {
+    let limits = limits().unwrap_or_default();
+    match check_yaml_budget(text, limits, EnforcingPolicy::PerDocument) {
+        Ok(report) if report.breached.is_some() => Err(too_large()),
+        _ => Ok(()),
+    }
+}
+
 fn is_over_budget(error: &Error) -> bool {
     match error.without_snippet() {
         Error::Budget { .. } => true,
@@ -110,8 +131,9 @@ fn is_over_budget(error: &Error) -> bool {
 
 pub fn too_large() -> Failure {
     let message = format!(
-        "the manifest is larger than {} MB with its YAML aliases expanded: pass only the servers' \
-         StatefulSet and its related objects",
+        "the manifest is larger than {} MB with its YAML aliases expanded, or a document has more \
+         than {MAX_DEPTH} levels or {MAX_VALUES} values: pass only the servers' StatefulSet and \
+         its related objects",
         MAX_EXPANDED_SIZE / 1_000_000
     );
     Failure::new(Reason::InvalidConfiguration, message)
@@ -132,9 +154,34 @@ pub fn expanded_size(value: &Value) -> usize {
         }
 }
 
-/// Quotes the scalar at this position if kubectl reads it as a string although the parser rejects
-/// it: a lone `-` in a flow sequence, or a commit hash such as `12e4567`, which overflows a float.
-fn quote_string_at(text: &str, line: u64, column: u64) -> Option<String> {
+/// Quotes what has caused `error`, if kubectl reads it as a string although the parser rejects it.
+fn quote_strings(text: &str, error: &Error) -> Option<String> {
+    if let Error::NonFiniteFloat { .. } = error.without_snippet() {
+        return quote_hashes(text);
+    }
+    let at = error.location()?;
+    quote_dash_at(text, at.line(), at.column())
+}
+
+/// Quotes every commit hash such as `12e4567`, which overflows a float. `None` if there is none.
+fn quote_hashes(text: &str) -> Option<String> {
+    let (mut quoted, mut end) = (String::new(), 0);
+    let options = granit_parser::options! { emit_comments: false };
+    for (event, span) in Parser::new_from_str_with_options(text, options).map_while(Result::ok) {
+        if let Event::Scalar(scalar, ScalarStyle::Plain, ..) = event
+            && scalar.parse().is_ok_and(f64::is_infinite)
+        {
+            let range = span.byte_range()?;
+            quoted.extend([text.get(end..range.start)?, "\"", &scalar, "\""]);
+            end = range.end;
+        }
+    }
+    let rest = text.get(end..)?;
+    (end > 0).then(|| quoted + rest)
+}
+
+/// Quotes a lone `-` in a flow collection, if there is one at this position.
+fn quote_dash_at(text: &str, line: u64, column: u64) -> Option<String> {
     let preceding_lines = text
         .split_inclusive('\n')
         .take(usize::try_from(line).ok()?.checked_sub(1)?);
@@ -143,11 +190,10 @@ fn quote_string_at(text: &str, line: u64, column: u64) -> Option<String> {
         .char_indices()
         .nth(usize::try_from(column).ok()?.checked_sub(1)?)?;
     let (before, rest) = text.split_at(line_start + offset);
-    let length = rest.find(|next: char| next.is_whitespace() || ",]}".contains(next));
-    let (scalar, after) = rest.split_at(length.unwrap_or(rest.len()));
-    let is_string = scalar == "-" && after.starts_with([',', ']', '}'])
-        || scalar.parse().is_ok_and(f64::is_infinite);
-    is_string.then(|| format!("{before}\"{scalar}\"{after}"))
+    let after = rest.strip_prefix('-')?;
+    after
+        .starts_with([',', ']', '}'])
+        .then(|| format!("{before}\"-\"{after}"))
 }
 
 /// Returns the line numbers of the comments in `before` that are missing from `after`.

@@ -1,5 +1,6 @@
 //! Decides which objects accompany the StatefulSet.
 
+use super::account::refuse_if_shared;
 use super::failover::FastFailover;
 use crate::objects::{ObjectBuilder, is_generated, shared_name};
 use crate::ports::service_ports;
@@ -49,6 +50,9 @@ pub(super) fn objects(
     }
     if failover == FastFailover::On {
         objects.extend(builder.failover_access());
+    }
+    if objects.iter().any(|object| object["kind"] == "RoleBinding") {
+        refuse_if_shared(servers, builder.account)?;
     }
     if has_services {
         objects.extend(builder.services());

@@ -12,7 +12,11 @@ const MIN_COVERED_REPLICAS: usize = 5;
 
 /// Returns the Pods' ServiceAccount, unless that is `default`.
 pub fn custom_account<'a>(servers: &'a Servers) -> Option<&'a str> {
-    let pod = servers.pod();
+    account_of(servers.pod())
+}
+
+/// Returns the ServiceAccount in a Pod spec, unless that is `default`.
+pub fn account_of(pod: &Value) -> Option<&str> {
     pod["serviceAccountName"]
         .as_str()
         .or(pod["serviceAccount"].as_str())

@@ -28,6 +28,7 @@ mod reader;
 mod scripts;
 mod secrets;
 mod services;
+mod shared_account;
 mod size;
 mod styles;
 mod summary;

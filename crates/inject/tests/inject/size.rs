@@ -22,6 +22,38 @@ fn aliases_may_not_expand_beyond_the_limit() {
 }
 
 #[test]
+fn depth_and_number_of_values_are_limited() {
+    let nested = |levels: usize| format!("{}a", "- ".repeat(levels));
+    assert!(convene_inject::inject(&nested(64), IMAGE).is_ok());
+    let json = format!("[{}1]", "1,".repeat(1_000_000));
+    for text in [nested(256), nested(5000), "- 1\n".repeat(1_000_001), json] {
+        // The limits are for the 8 MB stack of a main thread.
+        let thread = std::thread::Builder::new().stack_size(8 << 20);
+        let run = thread.spawn(move || convene_inject::inject(&text, IMAGE).err());
+        let reason = run.unwrap().join().unwrap().map(|failure| failure.reason);
+        assert_eq!(reason, Some(Reason::InvalidConfiguration));
+    }
+}
+
+#[test]
+fn deeply_nested_script_is_refused() {
+    for (levels, expected) in [(200, None), (2000, Some(Reason::CommandUnclear))] {
+        let (open, close) = ("(".repeat(levels), ")".repeat(levels));
+        let script = format!("{open}a{close}\nexec consul agent -server");
+        let set = stateful_set(&json!({"command": ["sh", "-c", script]}));
+        let result = convene_inject::inject(&set.to_string(), IMAGE);
+        assert_eq!(result.err().map(|failure| failure.reason), expected);
+    }
+}
+
+/// With one pass for each hash, this takes hours.
+#[test]
+fn many_unquoted_hashes_are_read() {
+    let text = format!("ä: # é\n{}", "- &a 12e4567\n- *a\n".repeat(30_000));
+    assert_eq!(convene_inject::inject(&text, IMAGE).unwrap().manifest, text);
+}
+
+#[test]
 fn long_script_changes_in_one_line() {
     let steps = "              echo step\n".repeat(2000);
     let script = format!("{steps}              consul agent -server\n");

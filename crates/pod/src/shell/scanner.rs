@@ -6,6 +6,8 @@ use std::ops::Range;
 
 /// The deepest nesting of substitutions that is scanned. It bounds the recursion.
 const MAX_DEPTH: usize = 32;
+/// The deepest nesting of compound commands that is scanned. Closing one revisits its commands.
+const MAX_GROUPS: usize = 255;
 /// The operators that end a command, each before its prefixes.
 const OPERATORS: [&str; 10] = ["&&", "||", "|&", "()", "\n", ";", "&", "|", "(", ")"];
 const REDIRECTIONS: [&str; 9] = ["<<<", "<<-", "<<", "&>", ">&", "<&", ">|", "<", ">"];
@@ -15,7 +17,7 @@ pub struct Scan {
     pub commands: Vec<Command>,
     /// The position of each comment.
     pub comments: Vec<Range<usize>>,
-    /// Whether a quote or a substitution is still open at the end.
+    /// Whether a quote or a substitution is still open at the end, or the nesting is too deep.
     pub is_unterminated: bool,
 }
 
@@ -71,6 +73,10 @@ impl<'a> Scanner<'a> {
     /// Scans to the end of the script, or through the `)` that ends a substitution.
     fn scan(&mut self) {
         while !self.rest.is_empty() {
+            if self.groups.len() > MAX_GROUPS {
+                (self.rest, self.is_unterminated) = ("", true);
+                break;
+            }
             if self.eat(&[" ", "\t", "\\\n"]).is_some() {
                 continue;
             }
