@@ -111,8 +111,8 @@ ingress:
   className: ""
   # The hostname of the UI. If empty, the Ingress matches all hosts.
   hostname: ""
-  # `true` uses the certificate in the Secret `HOSTNAME-tls`. To use other Secrets, pass a list: `[{hosts: [HOSTNAME], secretName: SECRET}]`.
-  tls: false
+  # Required with `ingress.enabled`. `true` uses the certificate in the Secret `HOSTNAME-tls`. To use other Secrets, pass a list: `[{hosts: [HOSTNAME], secretName: SECRET}]`. With `false`, tokens travel unencrypted, unless the controller or a load balancer has its own certificate.
+  tls: null
   # Annotations of the Ingress, for example for cert-manager.
   annotations: {}
 external:
@@ -169,8 +169,10 @@ client:
   # The DaemonSet's update strategy. With `{type: OnDelete}`, a client is replaced only when you delete its Pod.
   updateStrategy: {}
 sync:
-  # Registers Pods that have convene's annotations in Consul. Requires `client.enabled`.
+  # Registers Pods that have convene's annotations in Consul. Requires `client.enabled` and `sync.namespaces`.
   enabled: false
+  # The namespaces whose Pods are registered: `[shop, billing]`, or `"*"` for all. Pods in these namespaces can register under each other's service names.
+  namespaces: []
   # The resources of `convene sync` on each node. The requests default to 20m of CPU and 48Mi of memory.
   resources: {}
 # Extra components from `deploy/components`: `acls`, `external`, `gossip-encryption`, `locks`, `no-kubernetes-api`, `node-address`, `openshift`, `pod-ip`, `secure/step-1`, `secure/step-2` or `tls`. Each is described in its `kustomization.yaml`.

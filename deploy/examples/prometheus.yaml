@@ -4,10 +4,12 @@ scrape_configs:
   - job_name: consul-server
     metrics_path: /v1/agent/metrics
     params: {format: [prometheus]}
-    # Without TLS, use `http` here and in the regex. Without ACLs, remove `authorization`.
+    # Without TLS, use `http` here and in the regex, and remove `tls_config`. Without ACLs, remove
+    # `authorization`.
     scheme: https
-    # The certificates do not include the Pod IPs.
-    tls_config: {insecure_skip_verify: true}
+    # The CA is `ca.pem` in the ConfigMap consul-ca. The certificates include `localhost`, but not
+    # the Pod IPs.
+    tls_config: {ca_file: FILE-WITH-THE-CA, server_name: localhost}
     authorization: {credentials_file: FILE-WITH-THE-TOKEN}
     kubernetes_sd_configs: &pods [{role: pod, namespaces: {names: [NAMESPACE]}}]
     relabel_configs:

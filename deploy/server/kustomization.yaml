@@ -1,5 +1,7 @@
-# Installs three Consul servers on three nodes:
-#     kubectl apply -k deploy/server
+# Three Consul servers on three nodes. This base has no ACLs or TLS, so install it through a
+# kustomization of your own, next to deploy/:
+#     resources: [deploy/server]
+#     components: [deploy/components/secure]
 # If you have fewer nodes, add components/one-node: see docs/install.md.
 # Consul's config is in server.hcl. To change the number of servers, set `replicas` in your own
 # kustomization: see docs/operate.md. The Services and RBAC rules here cover up to five servers.

@@ -34,6 +34,7 @@ spec:
             # Needed only with ACLs. The token comes from the consul-sync-acl Secret, and needs the
             # policy in deploy/policies/sync.hcl.
             - {name: CONSUL_HTTP_TOKEN_FILE, value: /consul/sync/token}
+            - {name: CONVENE_NAMESPACES, valueFrom: {configMapKeyRef: {name: consul-sync, key: namespaces}}}
           resources: {requests: {cpu: 20m, memory: 48Mi}}
           securityContext:
             allowPrivilegeEscalation: false

@@ -2,6 +2,10 @@
 # `sync` reaches the client on port 8500 of the node's IP. If you use deploy/client, add
 # deploy/components/sync instead. Set `namespace` in your kustomization, because the
 # ClusterRoleBinding needs the ServiceAccount's namespace.
+#
+# `sync` does not start without the ConfigMap consul-sync. List the namespaces whose Pods may
+# register services, also under each other's names, or use `*` for all:
+#     configMapGenerator: [{name: consul-sync, literals: ["namespaces=shop,billing"]}]
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [access, daemonset.yaml]

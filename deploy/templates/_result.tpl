@@ -98,6 +98,7 @@ break upgrades.
 {{- if has $type (list "LoadBalancer" "NodePort") }}{{ $ways = append $ways (printf "service.type=%s" $type) }}{{ end -}}
 {{- if (.Values.ingress).enabled }}{{ $ways = append $ways "ingress.enabled" }}{{ end -}}
 {{- if $on.external }}{{ $ways = append $ways "external" }}{{ end -}}
+{{- if .Values.client.enabled }}{{ $ways = append $ways "the host port of client.enabled" }}{{ end -}}
 {{- $isOverridden := and $result.isOpen $on.acls (not $on.anyStep) -}}
 {{- if and $result.isOpen $ways }}
 

@@ -148,6 +148,8 @@ spec:
             {{- if eq (toString (include "convene.clientConfig" . | fromJson).log_json) "true" }}
             - {name: CONVENE_LOG_FORMAT, value: json}
             {{- end }}
+            {{- /* The null removes the ConfigMap of components/sync when Helm adopts these clients. */}}
+            - {name: CONVENE_NAMESPACES, value: {{ join "," .Values.sync.namespaces | quote }}, valueFrom: null}
           volumeMounts:
             # convene reads the agent's API address from `data` and its certificates from `config`.
             - {name: data, mountPath: /consul/data, readOnly: true}

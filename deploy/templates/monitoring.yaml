@@ -15,11 +15,15 @@ spec:
       params: {format: [prometheus]}
       # The alerts select the servers' metrics by this job name.
       relabelings: [{targetLabel: job, replacement: consul-server}]
-    # With TLS, the API port is named `https`. Certificate verification is skipped because the
-    # certificates do not include the Pod IPs.
+    # With TLS, the API port is named `https`. The certificates include `localhost`, but not the Pod
+    # IPs. `ca` is set only with TLS, because the operator may reject a missing ConfigMap.
     - port: https
       scheme: https
-      tlsConfig: {insecureSkipVerify: true}
+      tlsConfig:
+        serverName: localhost
+        {{- if (include "convene.parts" . | fromYaml).tls }}
+        ca: {configMap: {name: consul-ca, key: ca.pem}}
+        {{- end }}
       path: /v1/agent/metrics
       params: {format: [prometheus]}
       relabelings: [{targetLabel: job, replacement: consul-server}]

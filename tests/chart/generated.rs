@@ -20,7 +20,7 @@ const BASE_VALUES: &str = "secure=false,podAntiAffinityPreset=hard,client.enable
 
 /// The values for the remaining objects. They also change the objects of [`BASE_VALUES`].
 const COMPONENT_VALUES: &str =
-    "secure=true,client.enabled=true,sync.enabled=true,backup.enabled=true";
+    "secure=true,client.enabled=true,sync.enabled=true,sync.namespaces=*,backup.enabled=true";
 
 const SERVER_LABELS: &str =
     "\n  labels:\n    app.kubernetes.io/component: server\n    app.kubernetes.io/name: consul";

@@ -53,6 +53,11 @@ patches:
       - {op: replace, path: /spec/type, value: ClusterIP}
   {{- end }}
   {{- if .Values.sync.enabled }}
+  # The chart has the namespaces as a value, and the component in a ConfigMap.
+  - target: {kind: DaemonSet}
+    patch: |
+      - {op: test, path: /spec/template/spec/containers/1/env/1/valueFrom, value: {configMapKeyRef: {name: consul-sync, key: namespaces}}}
+      - {op: replace, path: /spec/template/spec/containers/1/env/1, value: {name: CONVENE_NAMESPACES, value: "a,b", valueFrom: null}}
   # These objects are cluster-scoped, so their names must be unique per release.
   - target: {kind: "ClusterRole|ClusterRoleBinding", name: consul-sync}
     options: {allowNameChange: true}

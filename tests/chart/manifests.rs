@@ -194,6 +194,28 @@ fn openshift_component_removes_fixed_user_and_group_ids() {
     }
 }
 
+#[test]
+#[ignore = "needs kubectl"]
+fn pod_monitor_has_the_ca_only_with_tls_in_any_order_of_components() {
+    let with_ca = json!({"serverName": "localhost", "ca": {"configMap": {"name": "consul-ca", "key": "ca.pem"}}});
+    for (components, expected) in [
+        (&["monitoring"][..], &json!({"serverName": "localhost"})),
+        (&["monitoring", "secure"], &with_ca),
+        (&["secure", "monitoring"], &with_ca),
+        (&["secure", "secure/step-1", "monitoring"], &with_ca),
+    ] {
+        let objects: Vec<Value> =
+            serde_saphyr::from_multiple(&build("server", components)).unwrap();
+        let monitor = objects
+            .iter()
+            .find(|it| it["kind"] == "PodMonitor")
+            .unwrap();
+        let tls = &monitor["spec"]["podMetricsEndpoints"][1]["tlsConfig"];
+        assert_eq!(tls, expected, "{components:?}");
+        assert!(monitor["metadata"]["annotations"].is_null());
+    }
+}
+
 /// A ResourceQuota can require CPU and memory requests on every container, including init
 /// containers.
 #[test]

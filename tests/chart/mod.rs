@@ -24,17 +24,17 @@ const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy");
 /// The `--set` values for which Helm and kustomize are compared, always with clients. Together they
 /// enable every component that has a chart value.
 const COMPARED_VALUES: [&str; 8] = [
-    "sync.enabled=true,backup.enabled=true,fastFailover.enabled=true",
-    "secure=false,sync.enabled=true,monitoring.enabled=true,podAntiAffinityPreset=hard",
+    "sync.enabled=true,sync.namespaces={a,b},backup.enabled=true,fastFailover.enabled=true",
+    "secure=false,sync.enabled=true,sync.namespaces={a,b},monitoring.enabled=true,podAntiAffinityPreset=hard",
     "secure=false,components={acls,locks,pod-ip}",
-    "secure=false,components={acls,tls,gossip-encryption}",
+    "secure=false,monitoring.enabled=true,components={acls,tls,gossip-encryption}",
     "components={external,no-kubernetes-api,node-address}",
     "components={openshift},backup.enabled=true",
     "components={secure/step-1}",
     "components={secure/step-2}",
 ];
 
-const EVERYTHING: &str = "replicaCount=5,extraConfig.log_level=debug,backup.enabled=true,monitoring.enabled=true,client.enabled=true,sync.enabled=true,nodeSelector.a=b,components={openshift,external,locks,no-kubernetes-api,node-address}";
+const EVERYTHING: &str = "replicaCount=5,extraConfig.log_level=debug,backup.enabled=true,monitoring.enabled=true,client.enabled=true,sync.enabled=true,sync.namespaces={a,b},nodeSelector.a=b,components={openshift,external,locks,no-kubernetes-api,node-address}";
 
 /// The keys of the server and client workloads in the result of [`objects`].
 const SERVERS: &str = "\"StatefulSet\" \"consul-server\"";
@@ -253,6 +253,13 @@ fn invalid_values_are_rejected_by_name() {
         ("components={tsl}", "/components/0"),
         ("components={secure/step-1},secure=false", "components"),
         ("sync.enabled=true", "sync.enabled"),
+        ("client.enabled=true,sync.enabled=true", "sync.namespaces"),
+        (
+            "client.enabled=true,sync.enabled=true,sync.namespaces={a,*}",
+            "sync.namespaces",
+        ),
+        ("sync.namespaces={shop-*}", "/sync/namespaces/0"),
+        ("ingress.enabled=true", "ingress.tls"),
         ("backup=null", "'backup'"),
         ("secure=null", "'secure'"),
         (

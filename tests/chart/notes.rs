@@ -31,6 +31,7 @@ fn warnings(values: &Value) -> Vec<String> {
 #[ignore = "needs helm"]
 fn notes_warn_about_an_exposed_api() {
     let (balancer, on) = (json!({"type": "LoadBalancer"}), json!({"enabled": true}));
+    let ingress = json!({"enabled": true, "tls": false});
     let allow = json!({"acl": {"default_policy": "allow"}});
     let deny = json!({"acl": {"enabled": true, "default_policy": "deny"}});
     let off = "-hcl=acl { enabled = false }";
@@ -42,7 +43,7 @@ fn notes_warn_about_an_exposed_api() {
             json!({"service": {"type": "NodePort"}, "extraConfig": allow}),
             OPEN_API,
         ),
-        (json!({"ingress": on, "extraConfig": allow}), OPEN_API),
+        (json!({"ingress": ingress, "extraConfig": allow}), OPEN_API),
         (json!({"external": on, "extraConfig": allow}), OPEN_API),
         (
             json!({"service": balancer, "extraConfig": {"ACL": [{"Enabled": false}]}}),
@@ -62,7 +63,7 @@ fn notes_warn_about_an_exposed_api() {
             OPEN_API,
         ),
         (
-            json!({"ingress": on, "components": ["secure/step-1"]}),
+            json!({"ingress": ingress, "components": ["secure/step-1"]}),
             OPEN_API,
         ),
         (
@@ -73,7 +74,9 @@ fn notes_warn_about_an_exposed_api() {
             json!({"service": balancer, "extraArgs": ["-hcl=// acl { enabled = false }"]}),
             &[],
         ),
-        (json!({"service": balancer, "ingress": on}), &[]),
+        (json!({"service": balancer, "ingress": ingress}), &[]),
+        (json!({"client": on, "secure": false}), OPEN_API),
+        (json!({"client": on}), &[]),
         (json!({"extraConfig": allow}), &[]),
         (
             json!({"service": balancer, "extraArgs": [off], "extraConfig": deny}),

@@ -157,7 +157,7 @@ fn safe_upgrade_is_accepted() {
         ("secure=false", "secure=false,extraConfig.domain=a"),
         (
             "client.enabled=true,components={node-address}",
-            "client.enabled=true,components={node-address},sync.enabled=true",
+            "client.enabled=true,components={node-address},sync.enabled=true,sync.namespaces=*",
         ),
     ] {
         upgrade(release(before), after).expect(after);

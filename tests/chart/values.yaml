@@ -1,5 +1,13 @@
 # For each chart value, the object and field that it must set.
 cases:
+  - values: {client: {enabled: true}, sync: {enabled: true, namespaces: "*"}}
+    object: DaemonSet consul-client
+    field: /spec/template/spec/containers/1/env/1/value
+    expected: "*"
+  - values: {monitoring: {enabled: true}}
+    object: PodMonitor consul-server
+    field: /spec/podMetricsEndpoints/1/tlsConfig
+    expected: {serverName: localhost, ca: {configMap: {name: consul-ca, key: ca.pem}}}
   - values: {replicaCount: 5}
     object: StatefulSet consul-server
     field: /spec/replicas
@@ -95,7 +103,7 @@ cases:
     object: DaemonSet consul-client
     field: /spec/template/spec/containers/0/resources
     expected: {requests: {cpu: 30m, memory: 64Mi}, limits: {cpu: 30m}}
-  - values: {client: {enabled: true}, sync: {enabled: true, resources: {requests: {memory: 1Gi}}}}
+  - values: {client: {enabled: true}, sync: {enabled: true, namespaces: [a], resources: {requests: {memory: 1Gi}}}}
     object: DaemonSet consul-client
     field: /spec/template/spec/containers/1/resources
     expected: {requests: {cpu: 20m, memory: 1Gi}}
@@ -143,7 +151,7 @@ cases:
     object: Deployment consul-secure
     field: /spec/template/spec/containers/0/env/3
     expected: null
-  - values: {client: {enabled: true, extraConfig: {log_json: true}}, sync: {enabled: true}}
+  - values: {client: {enabled: true, extraConfig: {log_json: true}}, sync: {enabled: true, namespaces: [a]}}
     object: DaemonSet consul-client
     field: /spec/template/spec/containers/1/env/1
     expected: {name: CONVENE_LOG_FORMAT, value: json}
@@ -303,19 +311,19 @@ cases:
     object: Service consul-server-0
     field: /spec/loadBalancerClass
     expected: a
-  - values: {ingress: {enabled: true}}
+  - values: {ingress: {enabled: true, tls: false}}
     object: Ingress consul
     field: /spec/rules/0/http/paths/0/backend/service/port/name
     expected: https
-  - values: {ingress: {enabled: true}, secure: false}
+  - values: {ingress: {enabled: true, tls: false}, secure: false}
     object: Ingress consul
     field: /spec/rules/0/http/paths/0/backend/service/port/name
     expected: http
-  - values: {ingress: {enabled: true, className: a}}
+  - values: {ingress: {enabled: true, tls: false, className: a}}
     object: Ingress consul
     field: /spec/ingressClassName
     expected: a
-  - values: {ingress: {enabled: true, hostname: a.example}}
+  - values: {ingress: {enabled: true, tls: false, hostname: a.example}}
     object: Ingress consul
     field: /spec/rules/0/host
     expected: a.example
@@ -331,7 +339,7 @@ cases:
     object: Ingress consul
     field: /spec/tls
     expected: [{hosts: [a.example], secretName: a}]
-  - values: {ingress: {enabled: true, annotations: {a: b}}}
+  - values: {ingress: {enabled: true, tls: false, annotations: {a: b}}}
     object: Ingress consul
     field: /metadata/annotations/a
     expected: b
@@ -550,6 +558,6 @@ combined:
   - {backup: {enabled: true}}
   - {monitoring: {enabled: true, labels: {a: d}}}
   - {extraArgs: [-log-json], terminationGracePeriodSeconds: 60, podDisruptionBudget: {enabled: false}}
-  - {client: {enabled: true}, sync: {enabled: true}}
+  - {client: {enabled: true}, sync: {enabled: true, namespaces: [a]}}
   - {ui: {enabled: false}, extraConfig: {datacenter: a, ports: {dns: 8653}, tls: {https: {verify_incoming: true}}}}
   - {nodeSelector: {a: b}, tolerations: [{operator: Exists}]}

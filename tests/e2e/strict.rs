@@ -14,7 +14,7 @@ const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy");
 /// Sets of values that together render every template of the chart.
 const VALUES: [&str; 3] = [
     "secure=false",
-    "backup.enabled=true,client.enabled=true,sync.enabled=true,monitoring.enabled=true,ingress.enabled=true,ingress.hostname=consul.example,networkPolicy.enabled=true",
+    "backup.enabled=true,client.enabled=true,sync.enabled=true,sync.namespaces=*,monitoring.enabled=true,ingress.enabled=true,ingress.tls=true,ingress.hostname=consul.example,networkPolicy.enabled=true",
     "backup.enabled=true,backup.secret=bucket,client.enabled=true,components={openshift,external,locks,no-kubernetes-api,node-address}",
 ];
 

@@ -27,6 +27,10 @@ fn apply_clients(servers: &TestNamespace) {
         {"target": {"kind": "DaemonSet"}, "patch": client.to_string()},
         {"target": {"kind": "ClusterRoleBinding"}, "patch": unique_name.to_string()},
     ]);
+    servers.kubectl(&format!(
+        "create configmap consul-sync --from-literal=namespaces={}",
+        servers.namespace
+    ));
     servers.apply("client", patches);
 }
 

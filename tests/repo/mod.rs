@@ -5,3 +5,4 @@ mod imports;
 mod layout;
 mod modules;
 mod reference;
+mod safe_defaults;

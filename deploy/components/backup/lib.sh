@@ -2,6 +2,9 @@
 # Shared functions. The scripts run in the Consul and rclone images, in a directory that all steps
 # of a Job share.
 
+# A backup contains all tokens. The group can read it, because a later Job may have another user ID.
+umask 027
+
 # fail TEXT: exits with an error message, which `kubectl describe pod` also shows.
 fail() {
   echo "$*" >&2

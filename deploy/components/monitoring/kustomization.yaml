@@ -5,3 +5,8 @@ kind: Component
 resources:
   - alerts.yaml
   - pod-monitor.yaml
+# Tells ca.yaml whether an earlier component has enabled TLS. A later one adds the CA itself.
+replacements:
+  - source: {kind: StatefulSet, name: consul-server, fieldPath: spec.template.spec.containers.0.ports.0.name}
+    targets: [{select: {kind: PodMonitor, name: consul-server}, fieldPaths: [metadata.annotations.api-port], options: {create: true}}]
+transformers: [ca.yaml]

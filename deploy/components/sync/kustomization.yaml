@@ -1,6 +1,10 @@
 # For deploy/client: registers each node's annotated Pods in Consul. docs/reference/labels.md lists
 # the annotations. Set `namespace` in your kustomization, because the ClusterRoleBinding needs the
 # ServiceAccount's namespace.
+#
+# `sync` does not start without the ConfigMap consul-sync. List the namespaces whose Pods may
+# register services, also under each other's names, or use `*` for all:
+#     configMapGenerator: [{name: consul-sync, literals: ["namespaces=shop,billing"]}]
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources: [../../sync/access]
@@ -23,6 +27,7 @@ patches:
             # Needed only with ACLs. The token comes from the consul-sync-acl Secret, and needs the
             # policy in deploy/policies/sync.hcl.
             - {name: CONSUL_HTTP_TOKEN_FILE, value: /consul/sync/token}
+            - {name: CONVENE_NAMESPACES, valueFrom: {configMapKeyRef: {name: consul-sync, key: namespaces}}}
           resources: {requests: {cpu: 20m, memory: 48Mi}}
           securityContext:
             allowPrivilegeEscalation: false

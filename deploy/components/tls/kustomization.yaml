@@ -36,6 +36,9 @@ patches:
     patch: |
       - {op: test, path: /spec/ports/0/name, value: http}
       - {op: replace, path: /spec/ports/0, value: {name: https, port: 8501}}
+  - target: {kind: PodMonitor, name: consul-server}
+    patch: |
+      - {op: add, path: /spec/podMetricsEndpoints/1/tlsConfig/ca, value: {configMap: {name: consul-ca, key: ca.pem}}}
   - path: server.yaml
     target: {kind: ConfigMap, name: consul-server-config}
   - path: client.yaml

@@ -1,5 +1,5 @@
-# An application whose Pods each have their own Consul client. The clients join the servers of deploy/server. Needs Kubernetes 1.29.
-# For secure servers, such as those of the Helm chart, use deploy/examples/sidecar-secure.
+# An application whose Pods each have their own Consul client. Needs Kubernetes 1.29.
+# Use deploy/examples/sidecar-secure, unless your servers lack ACLs and TLS, as in the tutorial:
 #     kubectl apply -k deploy/examples/sidecar
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
