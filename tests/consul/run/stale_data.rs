@@ -118,6 +118,10 @@ fn servers_with_lost_data_are_recognized_behind_new_services() {
             kubernetes.create_or_replace_pod(&server.name, server.ip);
             start(server, &consul);
         }
+        if lost == 2 {
+            servers[1].until_logged("NoLeader");
+            fs::write(servers[1].data.join("convene/start-now"), "").unwrap();
+        }
         for server in &servers {
             server.until_logged("Ready");
             server.until("all voters", || (server.voters() == names).then_some(()));
