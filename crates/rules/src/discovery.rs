@@ -101,9 +101,14 @@ impl Discovery {
             .filter_map(|peer| Some((peer, peer.view()?)))
     }
 
-    /// Returns a server that reports itself as the leader, with its view and its Raft address.
+    /// Returns the first of [`Self::leaders`].
     pub fn leader(&self) -> Option<(&Peer, &PeerView, SocketAddr)> {
-        self.peers_with_cluster().find_map(|(peer, view)| {
+        self.leaders().next()
+    }
+
+    /// Returns each server that reports itself as the leader, with its view and its Raft address.
+    pub fn leaders(&self) -> impl Iterator<Item = (&Peer, &PeerView, SocketAddr)> {
+        self.peers_with_cluster().filter_map(|(peer, view)| {
             let leader = view.leader.filter(|leader| peer.is_at(leader.ip()))?;
             Some((peer, view, leader))
         })

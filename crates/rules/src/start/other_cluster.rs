@@ -69,15 +69,11 @@ fn may_apply(facts: &StartFacts<'_>) -> bool {
         && !listed.any(|server| is_known(&server.id))
 }
 
-/// Returns the discovered servers that report themselves as the leader, and list their node IDs.
+/// Returns the views of the discovered leaders that list their node IDs.
 fn leaders<'a>(facts: &'a StartFacts<'_>) -> impl Iterator<Item = &'a PeerView> {
     facts
         .discovery
-        .peers_with_cluster()
-        .filter(|(peer, view)| {
-            peer.is_discovered
-                && view.leader.is_some_and(|leader| peer.is_at(leader.ip()))
-                && !view.servers().is_empty()
-        })
-        .map(|(_, view)| view)
+        .leaders()
+        .filter(|(peer, view, _)| peer.is_discovered && !view.servers().is_empty())
+        .map(|(_, view, _)| view)
 }
