@@ -73,8 +73,8 @@ const LOCK: &str = "convene/lock";
 /// It applies to one start, and convene then deletes it.
 pub const START_NOW: &str = "convene/start-now";
 /// Records that this volume has [the data of another
-/// cluster](../recovery.md#a-volume-of-another-cluster) than the other servers. The server waits
-/// while this file exists, unless a leader of its own cluster responds.
+/// cluster](../recovery.md#a-volume-of-another-cluster). The server waits while this file exists,
+/// unless a leader of its own cluster responds.
 pub const OTHER_CLUSTER: &str = "convene/other-cluster";
 /// Records whether the server has applied its Raft log since the agent last started. The server is
 /// not ready until it has.

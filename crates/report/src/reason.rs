@@ -200,7 +200,7 @@ reasons! {
     /// The data on the volume is stale. Starting with it could undo acknowledged writes. To do:
     /// Wait for a leader, and see [stale data](../recovery.md#stale-data).
     VolumeOutdated => TryAgain,
-    /// The volume has the data of another cluster than the other servers, as after a scale-up onto
+    /// The volume and the other servers belong to different clusters, as after a scale-up onto
     /// the PVCs of an earlier installation. To do: [Choose one of the two
     /// clusters](../recovery.md#a-volume-of-another-cluster).
     VolumeOfAnotherCluster => TryAgain,

@@ -14,7 +14,7 @@
 //! | | has a damaged state file, so it may belong to another server | refuse, unless the operator adopted the volume |
 //! | | is empty or possibly stale, and the marker is unreadable | wait |
 //! | `OldData` | has stale data: the cluster continued without it | wait for a leader, then join as an empty server |
-//! | | has the data of [another cluster](other_cluster) than a discovered leader | wait for a leader of its own cluster, or for the operator |
+//! | | has the data of [another cluster](other_cluster), according to a discovered leader | wait for a leader of its own cluster, or for the operator |
 //! | `Data` | has any other data | start |
 //! | `Join` | is empty, and a cluster with a leader exists | wait until the cluster can no longer request this server's previous vote, then join |
 //! | `Vote` | is empty, and neither the voters with data nor the empty ones are a quorum | vote for the servers with data |
@@ -132,7 +132,7 @@ pub struct StartFacts<'a> {
     /// this volume may be a stale copy.
     pub peer_on_old_claim: Option<String>,
     pub marker: MarkerStatus,
-    /// The volume's record that its data is of [another cluster](other_cluster) than a leader's.
+    /// The volume's record that its data belongs to [another cluster](other_cluster).
     pub other_cluster_record: Option<String>,
     /// The Raft configuration in the volume's Raft files. Empty if it is unreadable, or was not
     /// [needed](other_cluster::needs_stored_peers).

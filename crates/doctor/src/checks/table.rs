@@ -153,7 +153,7 @@ checks! {
         "A server has lost its Raft log, but still has a snapshot or WAL segments. It is waiting \
          instead of bootstrapping a new cluster over them.";
     VolumeOfAnotherCluster Error Cause [Events] pods::volume_of_another_cluster,
-        "A server's volume has the data of another cluster than the other servers. It is waiting, \
+        "A server's volume and the other servers belong to different clusters. It is waiting, \
          because one cluster would overwrite the other.";
     PodNotRunning Error Cause [Events] pods::not_running,
         "A server's Pod is missing or fails to start.",

@@ -31,7 +31,7 @@ pub(super) fn is_empty(peer: &Peer) -> bool {
     matches!(peer.status, PeerStatus::Empty | PeerStatus::Uninitialized)
 }
 
-/// Holds a server with a per-Pod Service and no marker back, without a timeout, until enough servers
+/// Delays a server that has a per-Pod Service but no marker, without a timeout, until enough servers
 /// are empty to form a cluster. Such a server has its predecessor's address, so a lagging server
 /// that returns would get its vote. The wait costs nothing, because fewer servers cannot bootstrap.
 ///

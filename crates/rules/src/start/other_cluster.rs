@@ -1,6 +1,6 @@
-//! Holds a server back whose volume has the data of another cluster than the running servers, as
-//! when a scale-up reuses the PVCs of an earlier installation. If its agent joined them, the cluster
-//! with the higher term would overwrite the other's data.
+//! Delays a server whose volume belongs to a different cluster from the running servers, as when a
+//! scale-up reuses the PVCs of an earlier installation. If its agent joined them, the cluster with
+//! the higher term would overwrite the other's data.
 //!
 //! The evidence is a discovered leader whose Raft configuration shares no node ID with the one in
 //! the volume's Raft files. The state file's peers prove nothing, because they can be stale. The
@@ -26,7 +26,7 @@ pub(super) fn blocker(facts: &StartFacts<'_>) -> Option<Failure> {
     }
     let clusters = finding(facts).or_else(|| facts.other_cluster_record.clone())?;
     let message = format!(
-        "waiting, because this volume has the data of another cluster than the other servers, and \
+        "waiting, because this volume and the other servers belong to different clusters, and \
          one would overwrite the other. {clusters}. Only you can tell which has the data that you \
          need: see docs/recovery.md#a-volume-of-another-cluster"
     );
@@ -49,7 +49,8 @@ pub fn finding(facts: &StartFacts<'_>) -> Option<String> {
         .collect();
     let other_peers: Vec<_> = view.servers().iter().map(|it| &*it.node).collect();
     Some(format!(
-        "This volume's cluster had its servers at {}. The other cluster consists of {}, with its leader at {}",
+        "This volume's cluster had its servers at {}. The other cluster consists of {}, with its \
+         leader at {}",
         own_peers.join(", "),
         other_peers.join(", "),
         view.leader?.ip()
