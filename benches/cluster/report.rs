@@ -17,7 +17,7 @@ use support::writer::Writes;
 /// The target for the longest write pause during graceful shutdowns.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// The setups to compare. Those based on `deploy/server` have targets.
-pub const SETUPS: [(&str, Option<Pace>); 10] = [
+pub const SETUPS: [(&str, Option<Pace>); 11] = [
     ("convene", Some(Pace::NearPlain)),
     ("init-container", Some(Pace::Fixed)),
     (LOCKS, Some(Pace::NearPlain)),
@@ -25,6 +25,7 @@ pub const SETUPS: [(&str, Option<Pace>); 10] = [
     ("init-container-selector", None),
     ("entrypoint-injected", None),
     ("init-container-injected", None),
+    ("pod-ips", None),
     (PLAIN_SERVICES, None),
     (CHART_SHAPED, None),
     ("chart-shaped-fast", None),

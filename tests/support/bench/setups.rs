@@ -18,9 +18,10 @@ pub struct BenchSetup {
 
 const ENTRYPOINT: &str = "deploy/examples/entrypoint-dns.yaml";
 const INIT_CONTAINER: &str = "deploy/examples/init-container-selector.yaml";
+const CHART_SHAPED_FAST: &str = "benches/chart-shaped-fast";
 const OWN_STATEFUL_SET: &str = "benches/own-statefulset.yaml";
 
-const SETUPS: [BenchSetup; 12] = [
+const SETUPS: [BenchSetup; 13] = [
     BenchSetup::from_deploy_server("convene", &[]),
     BenchSetup::from_deploy_server("fast-failover", &["fast-failover"]),
     BenchSetup::from_deploy_server("init-container", &["init-container"]),
@@ -36,7 +37,8 @@ const SETUPS: [BenchSetup; 12] = [
     BenchSetup::injected("injected-failover", OWN_STATEFUL_SET, "--fast-failover"),
     BenchSetup::from_manifest("plain-services", "benches/plain-services.yaml"),
     BenchSetup::from_manifest("chart-shaped", "benches/chart-shaped.yaml"),
-    BenchSetup::from_manifest("chart-shaped-fast", "benches/chart-shaped-fast"),
+    BenchSetup::from_manifest("chart-shaped-fast", CHART_SHAPED_FAST),
+    BenchSetup::injected("pod-ips", CHART_SHAPED_FAST, "--pod-services=false"),
 ];
 
 /// Returns the named setups, narrowed down by `CONVENE_BENCH_SIDES` if it is set.
