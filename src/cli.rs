@@ -1,5 +1,6 @@
-//! The command-line interface. Every flag but `--lose-data` can also be set through a `CONVENE_…`
-//! environment variable. An empty variable is treated as unset.
+//! The command-line interface. A flag can also be set through a `CONVENE_…` environment variable,
+//! unless it gives consent, like `--yes`: a forgotten variable must not turn a dry run into a
+//! rescue. An empty variable is treated as unset.
 
 mod help;
 #[cfg(feature = "controllers")]
@@ -296,18 +297,18 @@ pub struct RecoverArgs {
     #[command(flatten)]
     pub data_dir: DataDirArg,
     /// Recover instead of only printing the plan
-    #[arg(long, env = "CONVENE_YES")]
+    #[arg(long)]
     pub yes: bool,
     /// Form a separate cluster from this volume
     ///
     /// Use this on a restored copy of another server's volume.
-    #[arg(long, env = "CONVENE_ADOPT")]
+    #[arg(long)]
     pub adopt: bool,
     /// Confirm that this volume is not a stale copy
     ///
     /// Use this if the volume was moved to a new PersistentVolumeClaim. The server then starts with
     /// its data.
-    #[arg(long, env = "CONVENE_MOVED", conflicts_with_all = ["adopt", "lost"])]
+    #[arg(long, conflicts_with_all = ["adopt", "lost"])]
     pub moved: bool,
     /// A server whose data is permanently lost
     ///
@@ -315,7 +316,6 @@ pub struct RecoverArgs {
     #[arg(
         long,
         visible_alias = "stopped",
-        env = "CONVENE_STOPPED",
         value_name = "SERVER",
         value_delimiter = ','
     )]

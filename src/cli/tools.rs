@@ -140,7 +140,7 @@ pub struct InjectArgs {
     /// Accept a single server without a persistent volume
     ///
     /// Applying the output erases that server's data, so use this only for a new or throwaway
-    /// server. This flag has no environment variable.
+    /// server.
     #[arg(long)]
     pub lose_data: bool,
 }
@@ -151,14 +151,13 @@ pub struct RescueArgs {
     #[command(flatten)]
     pub cluster: ClusterArgs,
     /// Execute the plan instead of only printing it
-    #[arg(long, env = "CONVENE_YES")]
+    #[arg(long)]
     pub yes: bool,
     /// A server whose data is permanently lost
     ///
     /// Give its name or address (repeatable). This is needed if its PVC still exists.
     #[arg(
         long,
-        env = "CONVENE_LOST",
         value_name = "SERVER",
         value_delimiter = ',',
         help_heading = "Data loss"
@@ -167,27 +166,22 @@ pub struct RescueArgs {
     /// Allow steps that lose writes
     ///
     /// These are the writes that exist only on lost disks, and those that most servers lack.
-    #[arg(long, env = "CONVENE_LOSE_WRITES", help_heading = "Data loss")]
+    #[arg(long, help_heading = "Data loss")]
     pub lose_writes: bool,
     /// Allow discarding the smaller of two clusters
     ///
     /// The other must be known to have at least as much of every kind of data.
-    #[arg(long, env = "CONVENE_LOSE_SMALLER_CLUSTER", help_heading = "Data loss")]
+    #[arg(long, help_heading = "Data loss")]
     pub lose_smaller_cluster: bool,
     /// Allow creating a new management token
     ///
     /// This happens only if ACLs deny a step, and CONSUL_HTTP_TOKEN is not set.
-    #[arg(long, env = "CONVENE_RESET_ACL")]
+    #[arg(long)]
     pub reset_acl: bool,
     /// Replace all Consul data with this snapshot
     ///
     /// This is the last step. Every run with this flag restores again. With ACLs, set
     /// CONSUL_HTTP_TOKEN to a management token, which also bootstraps a new cluster's ACLs.
-    #[arg(
-        long,
-        env = "CONVENE_RESTORE",
-        value_name = "FILE",
-        help_heading = "Data loss"
-    )]
+    #[arg(long, value_name = "FILE", help_heading = "Data loss")]
     pub restore: Option<PathBuf>,
 }

@@ -4,8 +4,7 @@
 
 use super::doctor::collector;
 use crate::cli::tools::RescueArgs;
-use convene_consul::env_var;
-use convene_report::terminal::{self, fitted};
+use convene_report::terminal;
 use convene_report::{Failure, Reason};
 use convene_rescue::{Consent, RescueRequest, rescue as rescue_cluster};
 use std::process::ExitCode;
@@ -23,22 +22,6 @@ pub(super) async fn rescue(args: &RescueArgs) -> Result<ExitCode, Failure> {
         (args.lose_smaller_cluster, Consent::LoseSmallerCluster),
         (args.reset_acl, Consent::ResetAcl),
     ];
-    let flags = [(args.yes, "--yes"), (!args.lost.is_empty(), "--lost")]
-        .into_iter()
-        .chain(consents.map(|(is_set, consent)| (is_set, consent.flag())))
-        .chain([(args.restore.is_some(), "--restore")]);
-    // Print each of these flags that an environment variable sets, since the user may have
-    // forgotten about the variable.
-    for (_, flag) in flags.filter(|(is_set, _)| *is_set) {
-        let variable = format!(
-            "CONVENE{}",
-            flag.replace("--", "-").replace('-', "_").to_uppercase()
-        );
-        if let Some(value) = env_var(&variable) {
-            let notice = format!("{variable}={value} is set, which is equivalent to {flag}.");
-            print_line!("{}", fitted(&notice));
-        }
-    }
     let collector = collector(&args.cluster).await?;
     let request = RescueRequest {
         is_confirmed: args.yes,

@@ -526,11 +526,13 @@ fn pvc_of_a_former_server_is_ignored_unless_it_owns_the_marker() {
 }
 
 #[test]
-fn confirmation_from_the_environment_is_reported() {
-    let cluster = MockCluster::healthy();
+fn environment_variable_does_not_confirm_a_rescue() {
+    let cluster = MockCluster::without_majority();
     let mut rescue = cluster.convene(&["rescue"]);
-    assert!(stdout_with_exit_code(rescue.env("CONVENE_YES", "true"), 0).contains("CONVENE_YES"));
-    assert!(!cluster.rescue(&["--yes"], 0).contains("CONVENE_YES"));
+    stdout_with_exit_code(rescue.env("CONVENE_YES", "true"), 1);
+    assert!(!cluster.read("all-calls").contains("peers.json"));
+    cluster.rescue(&["--yes"], 0);
+    assert!(cluster.read("all-calls").contains("peers.json"));
 }
 
 #[test]

@@ -321,3 +321,22 @@ fn false_variable_conflicts_with_no_flag() {
         assert_eq!(server.run_to_exit(&[&port], &["true"]), expected, "{value}");
     }
 }
+
+#[test]
+fn rescue_and_recover_take_only_their_target_from_the_environment() {
+    let command = convene::cli::command();
+    let mut variables: Vec<_> = ["rescue", "recover"]
+        .into_iter()
+        .flat_map(|name| command.find_subcommand(name).unwrap().get_arguments())
+        .filter_map(|argument| argument.get_env())
+        .collect();
+    variables.sort();
+    let targets = [
+        "CONVENE_CONTEXT",
+        "CONVENE_DATA_DIR",
+        "CONVENE_KUBECONFIG",
+        "CONVENE_NAMESPACE",
+        "CONVENE_STATEFUL_SET",
+    ];
+    assert_eq!(variables, targets);
+}
