@@ -18,7 +18,6 @@ pub use space::RecoverySpace;
 use convene_consul::config::command;
 use convene_consul::if_exists;
 use convene_consul::raft_files::StoreKind;
-use convene_report::sort::sort_by_key;
 use convene_report::{Failure, Reason};
 use convene_rules::volume::PersistedState;
 use nix::sys::statvfs::statvfs;
@@ -372,7 +371,7 @@ impl DataDir {
         let mut entries = self.consul_entries(name)?;
         // Move the log first: without it, the next start archives whatever an interruption leaves.
         // Consul ignores `wal` if `raft.db` exists, so the unused log must go before the used one.
-        sort_by_key(&mut entries, |entry| (entry != "wal", entry != "raft.db"));
+        entries.sort_by_key(|entry| (entry != "wal", entry != "raft.db"));
         for entry in entries {
             self.create_directory(&target)?;
             self.move_to_archive(&format!("{name}/{entry}"), &target, timestamp)?;

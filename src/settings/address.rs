@@ -3,7 +3,6 @@
 use super::{Config, Environment, template};
 use convene_consul::config::AgentConfig;
 use convene_consul::sockets::Listeners;
-use convene_report::sort::sort_by_key;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
@@ -149,7 +148,7 @@ pub(super) fn configured_first(
         .into_iter()
         .filter_map(|key| parse_address(agent.text(key)?, env))
         .find(|ip| pod_ips.contains(ip));
-    sort_by_key(&mut pod_ips, |ip| Some(*ip) != configured);
+    pod_ips.sort_by_key(|ip| Some(*ip) != configured);
     pod_ips
 }
 

@@ -3,7 +3,6 @@
 
 use super::{DIRECTORY, DataDir, Error};
 use convene_consul::LogPosition;
-use convene_report::sort::sort_by;
 use convene_rules::volume::SnapshotFile;
 use std::fs;
 use std::io::ErrorKind;
@@ -22,7 +21,7 @@ impl DataDir {
             .ok()?
             .filter_map(|entry| read(&entry.ok()?.path(), start))
             .collect();
-        sort_by(&mut snapshots, Ord::cmp);
+        snapshots.sort();
         Some(snapshots)
     }
 

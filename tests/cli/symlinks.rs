@@ -23,7 +23,7 @@ fn install_does_not_write_through_a_symlink() {
     let server = fake("");
     let other = server.file("other");
     fs::write(&other, "unchanged").unwrap();
-    symlink(&other, server.data.join("convene.new")).unwrap();
+    symlink(&other, server.data.join("convene")).unwrap();
     run(server.convene(["install"]).arg(&server.data)).unwrap();
     assert!(fs::read(other).unwrap() == b"unchanged");
     assert!(!server.data.join("convene").is_symlink());

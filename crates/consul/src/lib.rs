@@ -29,8 +29,10 @@ pub use responses::{
 };
 pub use version::Version;
 
+use nix::unistd::Pid;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
 use std::io::{self, ErrorKind};
+use std::iter::successors;
 use std::path::PathBuf;
 use uuid::fmt::Hyphenated;
 
@@ -53,6 +55,17 @@ pub fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 fn proc_entries() -> impl Iterator<Item = PathBuf> {
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.map(|entry| entry.path())
+}
+
+/// Whether a process descends from this one.
+pub fn is_descendant(pid: Pid) -> bool {
+    successors(parent_of(pid), |pid| parent_of(*pid)).any(|pid| pid == Pid::this())
+}
+
+fn parent_of(pid: Pid) -> Option<Pid> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"))?;
+    parent.trim().parse().ok().map(Pid::from_raw)
 }
 
 /// Percent-encodes `text` for use as a URL path segment or query value.

@@ -37,11 +37,10 @@ use dns_token::DnsToken;
 use k8s_openapi::jiff::Timestamp;
 use objects::ObjectStore;
 use std::ffi::OsString;
-use std::fs::OpenOptions;
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use tempfile::NamedTempFile;
 use tokens::Tokens;
 use tokio::time::sleep;
 use tracing::{info, warn};
@@ -428,13 +427,11 @@ impl SecretsController {
 
 /// Atomically writes a file that only the current user can read.
 fn write_private_file(path: &Path, text: &str) -> io::Result<()> {
-    let temporary_path = path.with_extension("new");
-    // `create_new` never follows a symlink, but fails on a leftover of an interrupted write.
-    let _ = std::fs::remove_file(&temporary_path);
-    let mut options = OpenOptions::new();
-    let options = options.create_new(true).write(true).mode(0o600);
-    options.open(&temporary_path)?.write_all(text.as_bytes())?;
-    std::fs::rename(temporary_path, path)
+    let directory = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
+    let mut file = NamedTempFile::new_in(directory)?;
+    file.write_all(text.as_bytes())?;
+    file.persist(path)?;
+    Ok(())
 }
 
 impl Error {

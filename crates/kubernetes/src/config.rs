@@ -7,8 +7,7 @@ use crate::Error;
 use convene_report::error_chain;
 use kube::Config;
 use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
-use nix::unistd::getuid;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 const SERVICE_ACCOUNT_TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
 
@@ -74,34 +73,8 @@ fn default_kubeconfig() -> Result<Kubeconfig, KubeconfigError> {
     if let Some(merged) = Kubeconfig::from_env()? {
         return Ok(merged);
     }
-    let home = home_directory().ok_or(KubeconfigError::FindPath)?;
-    Kubeconfig::read_from(home.join(".kube/config"))
-}
-
-fn home_directory() -> Option<PathBuf> {
-    if let Some(home) = std::env::var_os("HOME").filter(|home| !home.is_empty()) {
-        return Some(home.into());
-    }
-    let passwd = std::fs::read_to_string("/etc/passwd").ok()?;
-    home_in_passwd(&passwd, getuid().as_raw()).map(PathBuf::from)
-}
-
-fn home_in_passwd(passwd: &str, uid: u32) -> Option<&str> {
-    passwd
-        .lines()
-        .find(|line| line.split(':').nth(2).and_then(|id| id.parse().ok()) == Some(uid))?
-        .split(':')
-        .nth(5)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn home_directory_is_looked_up_by_uid() {
-        let passwd = "root:x:0:100::/root:/bin/sh\n\nconsul:x:100:0::/home/consul:/bin/false\n";
-        let homes = [0, 100, 10].map(|uid| home_in_passwd(passwd, uid));
-        assert_eq!(homes, [Some("/root"), Some("/home/consul"), None]);
-    }
+    let home = std::env::var_os("HOME")
+        .filter(|home| !home.is_empty())
+        .ok_or(KubeconfigError::FindPath)?;
+    Kubeconfig::read_from(Path::new(&home).join(".kube/config"))
 }

@@ -6,7 +6,6 @@ mod conditions;
 mod config;
 pub mod events;
 pub mod ownership;
-pub mod parse;
 pub mod pod;
 mod request;
 pub mod restart_lock;

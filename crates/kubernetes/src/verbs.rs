@@ -1,9 +1,8 @@
 //! Reads, lists, writes and watches objects.
 
-use crate::parse::WatchedPod;
 use crate::request::{API_SERVER, Call};
 use crate::{Error, Kube, Object, TIMEOUT};
-use futures_util::{Stream, TryStreamExt};
+use futures_util::Stream;
 use k8s_openapi::api::core::v1::{Event, Pod};
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{GetParams, ListParams, LogParams, ObjectList, Patch, PatchParams, PostParams};
@@ -215,7 +214,7 @@ impl Kube {
         node: &str,
     ) -> impl Stream<Item = watcher::Result<watcher::Event<Pod>>> + use<> {
         let fields = format!("spec.nodeName={node},status.phase!=Succeeded,status.phase!=Failed");
-        let pods = Api::<WatchedPod>::all(self.client.clone());
+        let pods = Api::<Pod>::all(self.client.clone());
         // Serve the initial list from the watch cache. Otherwise older Kubernetes versions read
         // every Pod of the cluster from etcd for each node.
         let mut config = watcher::Config::default()
@@ -224,11 +223,8 @@ impl Kube {
             .timeout(WATCH_TIMEOUT_SECONDS);
         // With a page size, kube omits the `resourceVersion=0` that selects the cache.
         config.page_size = None;
-        watcher(pods, config)
-            .default_backoff()
-            .map_ok(WatchedPod::into_pod_event)
-            .modify(|pod| {
-                pod.metadata.managed_fields = None;
-            })
+        watcher(pods, config).default_backoff().modify(|pod| {
+            pod.metadata.managed_fields = None;
+        })
     }
 }

@@ -6,7 +6,6 @@ pub mod log;
 pub mod metrics;
 mod reason;
 mod shell;
-pub mod sort;
 pub mod terminal;
 
 pub use advice::{Advice, Layout, Step};

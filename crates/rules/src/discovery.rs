@@ -2,7 +2,6 @@
 
 use convene_consul::survivors::Membership;
 use convene_consul::{LogPosition, RaftServer};
-use convene_report::sort::sort_by_key;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -173,7 +172,7 @@ impl Discovery {
     /// [`Peer::join_address`].
     pub fn join_addresses(&self, serf_port: u16) -> Vec<String> {
         let mut peers: Vec<&Peer> = self.peers.iter().collect();
-        sort_by_key(&mut peers, |peer| !peer.is_running());
+        peers.sort_by_key(|peer| !peer.is_running());
         peers
             .iter()
             .filter_map(|peer| peer.join_address(serf_port))

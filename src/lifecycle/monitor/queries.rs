@@ -15,7 +15,6 @@ use convene_rules::monitor::check_error::unavailable_failure;
 use convene_rules::monitor::polling::query_interval;
 use convene_rules::monitor::schedule::{Query, Task};
 use convene_rules::monitor::state::MonitorState;
-use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -62,7 +61,7 @@ impl AgentObserver {
         let state = match config.role() {
             Role::Server => MonitorState::default(),
             Role::Client => {
-                let jitter_ms = RandomState::new().hash_one(()) % MAX_SEARCH_JITTER_MS;
+                let jitter_ms = fastrand::u64(..MAX_SEARCH_JITTER_MS);
                 MonitorState::for_client(Duration::from_millis(jitter_ms))
             }
         };

@@ -4,7 +4,6 @@
 use super::port;
 use crate::settings::Config;
 use convene_consul::{AgentClient, Error, RaftServer};
-use convene_report::sort::sort_by_key;
 use convene_rules::monitor::state::ReadResponse;
 use convene_rules::view::{ClusterView, LeaderStatus, ServerAddrs, ServerStatus};
 use serde::de::IgnoredAny;
@@ -52,7 +51,7 @@ impl LocalAgent {
     /// Returns the addresses of the local server port, the advertised one first.
     pub fn addresses_by_priority(&self) -> Vec<SocketAddr> {
         let mut addresses = Vec::from_iter(self.own_addresses.iter().copied());
-        sort_by_key(&mut addresses, |address| Some(*address) != self.advertised);
+        addresses.sort_by_key(|address| Some(*address) != self.advertised);
         addresses
     }
 

@@ -8,7 +8,6 @@ use convene_kubernetes as kubernetes;
 use convene_kubernetes::pod::{addresses, annotation, has_terminated};
 use convene_kubernetes::stateful_set::{Ordinal, ordinals};
 use convene_network::dns;
-use convene_report::sort::sort_by_key;
 use convene_report::{Failure, Reason};
 use convene_rules::discovery::{Discovery, Peer};
 use convene_rules::start::last_server_count;
@@ -308,7 +307,7 @@ pub async fn service_by_api(
 
 /// Sorts addresses, so that those of the agent's IP family come first.
 fn sort_by_family(config: &Config, mut addresses: Vec<IpAddr>) -> Vec<IpAddr> {
-    sort_by_key(&mut addresses, |ip| ip.is_ipv6() != config.uses_ipv6());
+    addresses.sort_by_key(|ip| ip.is_ipv6() != config.uses_ipv6());
     addresses
 }
 

@@ -12,7 +12,6 @@ use convene_consul::Member;
 use convene_consul::config::ports;
 use convene_kubernetes::Error;
 use convene_kubernetes::stateful_set::{Ordinal, ordinals};
-use convene_report::sort::sort_by_key;
 use convene_rules::stop::cause::{Cause, ShutdownMode};
 use convene_rules::stop::observation::{LockResult, Observation, PendingLeave, Siblings};
 use convene_rules::stop::plan::{Denial, ServiceStatus};
@@ -196,9 +195,7 @@ async fn server_names(shutdown: &Shutdown<'_>) -> BTreeMap<IpAddr, String> {
             .await
             .unwrap_or_default();
     }
-    sort_by_key(&mut servers, |server| {
-        (server.is_alive(), !server.has_left())
-    });
+    servers.sort_by_key(|server| (server.is_alive(), !server.has_left()));
     servers
         .into_iter()
         .filter_map(|server| Some((server.ip()?, server.name)))

@@ -16,7 +16,6 @@ use crate::config::{AgentConfig, DEFAULT_DATA_DIR, Format, absolute_path, parse_
 use crate::env_var;
 use clap::ValueEnum;
 use convene_report::Failure;
-use convene_report::sort::sort_by;
 use flags::{attach_values, config_key};
 use serde_json::{Value, json};
 use std::ffi::{OsStr, OsString};
@@ -333,7 +332,7 @@ impl AgentCommand {
                 .map(|(file, _)| file.to_owned())
                 .filter(|file| file.parent() == Some(path)),
         );
-        sort_by(&mut files, Ord::cmp);
+        files.sort();
         files.dedup();
         self.files.push(path.to_owned());
         self.files.extend_from_slice(&files);

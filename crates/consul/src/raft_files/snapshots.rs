@@ -2,9 +2,8 @@
 
 use super::SnapshotMeta;
 use crate::{LogPosition, if_exists};
-use base64::prelude::{BASE64_STANDARD, Engine};
-use convene_report::sort::sort_by;
 use crc::{CRC_64_XZ, Crc};
+use data_encoding::BASE64;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -49,9 +48,7 @@ impl Snapshot {
                 crc: meta.crc,
             });
         }
-        sort_by(&mut snapshots, |a, b| {
-            (b.position, &b.name).cmp(&(a.position, &a.name))
-        });
+        snapshots.sort_by(|a, b| (b.position, &b.name).cmp(&(a.position, &a.name)));
         Ok(snapshots)
     }
 
@@ -68,7 +65,7 @@ impl Snapshot {
             let buffer = file.fill_buf()?;
             let length = buffer.len();
             if length == 0 {
-                return Ok(BASE64_STANDARD.encode(digest.finalize().to_be_bytes()));
+                return Ok(BASE64.encode(&digest.finalize().to_be_bytes()));
             }
             digest.update(buffer);
             file.consume(length);

@@ -6,6 +6,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use convene_consul::http::acl::{AclPolicy, Grant};
 use convene_consul::{AgentClient, Error, is_uuid};
 use convene_report::Reason;
+use data_encoding::HEXLOWER;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::{fs, io};
@@ -74,12 +75,7 @@ fn id_to_write(file_stem: &str, existing: Option<AclPolicy>, rules: &str) -> Opt
 /// Returns a policy's description: its source file, and a checksum of the rules that reveals manual
 /// edits. [`id_to_write`] compares against stored descriptions, so the format must not change.
 fn description(file_stem: &str, rules: &str) -> String {
-    let hash = digest(&SHA256, rules.as_bytes());
-    let hash: String = hash
-        .as_ref()
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
+    let hash = HEXLOWER.encode(digest(&SHA256, rules.as_bytes()).as_ref());
     format!("deploy/policies/{file_stem}.hcl, SHA-256 {hash}")
 }
 

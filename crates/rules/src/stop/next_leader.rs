@@ -3,7 +3,6 @@
 use crate::view::ServerAddrs;
 use convene_consul::RaftServer;
 use convene_kubernetes::stateful_set::Ordinal;
-use convene_report::sort::sort_by_key;
 
 /// Which server to prefer in a leadership transfer. Ordinals are those of the StatefulSet's Pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,7 +42,7 @@ pub fn next_leaders<'a>(
         .iter()
         .filter(|server| server.voter && !server.leader && is_in(&followers.healthy, server))
         .collect();
-    sort_by_key(&mut next_leaders, |server| rank(server));
+    next_leaders.sort_by_key(|server| rank(server));
     let lower_ranked_count =
         next_leaders.partition_point(|server| Some(rank(server)) < leader_rank);
     match choice {
@@ -58,7 +57,7 @@ pub fn next_leaders<'a>(
         NextLeader::FirstOrdinal => {}
         NextLeader::LowerOrdinal => next_leaders.truncate(lower_ranked_count),
     }
-    sort_by_key(&mut next_leaders, |server| {
+    next_leaders.sort_by_key(|server| {
         (
             is_in(&followers.behind, server),
             is_in(&followers.just_restarted, server),

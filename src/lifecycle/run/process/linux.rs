@@ -1,15 +1,16 @@
 //! Linux-specific process support.
 
+use convene_consul::is_descendant;
 use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::Signal;
 use nix::sys::socket::{
     ControlMessageOwned, MsgFlags, UnixCredentials, recvmsg, setsockopt, sockopt,
 };
+use nix::unistd::Pid;
 use std::io::{self, ErrorKind, IoSliceMut};
 use std::os::fd::AsRawFd;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::{fs, iter};
 
 /// Has the kernel send SIGKILL to this process when its parent dies.
 pub fn kill_on_parent_death() {
@@ -44,27 +45,16 @@ pub fn forward_to_systemd(systemd_socket: &str) -> io::Result<String> {
 }
 
 /// Receives a message, and the ID of the process that sent it.
-fn receive<'a>(socket: &UnixDatagram, buffer: &'a mut [u8]) -> io::Result<(&'a [u8], Option<u32>)> {
+fn receive<'a>(socket: &UnixDatagram, buffer: &'a mut [u8]) -> io::Result<(&'a [u8], Option<Pid>)> {
     // This has no room for file descriptors, so the kernel closes any that a sender attaches.
     let mut control = nix::cmsg_space!(UnixCredentials);
     let mut slices = [IoSliceMut::new(buffer)];
     let flags = MsgFlags::empty();
     let received = recvmsg::<()>(socket.as_raw_fd(), &mut slices, Some(&mut control), flags)?;
     let sender = match received.cmsgs().ok().and_then(|mut all| all.next()) {
-        Some(ControlMessageOwned::ScmCredentials(sender)) => u32::try_from(sender.pid()).ok(),
+        Some(ControlMessageOwned::ScmCredentials(sender)) => Some(Pid::from_raw(sender.pid())),
         _ => None,
     };
     let length = received.bytes;
     Ok((buffer.get(..length).unwrap_or_default(), sender))
-}
-
-/// Whether a process descends from this one, which means that it is the agent or was started by it.
-fn is_descendant(pid: u32) -> bool {
-    iter::successors(parent_of(pid), |pid| parent_of(*pid)).any(|pid| pid == std::process::id())
-}
-
-fn parent_of(pid: u32) -> Option<u32> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"))?;
-    parent.trim().parse().ok()
 }

@@ -2,12 +2,11 @@
 
 use super::{AgentCommand, RENDERED_CONFIG, RenderedFile};
 use crate::config::{AgentConfig, DEFAULT_DATA_DIR};
-use crate::{env_var, proc_entries};
+use crate::{env_var, is_descendant, proc_entries};
 use nix::unistd::Pid;
 use serde_json::Value;
 use std::ffi::{OsStr, OsString};
 use std::fs;
-use std::iter::successors;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -37,9 +36,7 @@ impl RunningAgent {
     /// Like [`Self::find`], among the descendants of this process. With `hostPID`, the agents of
     /// other Pods are visible too, and their data directories can have the same path.
     pub fn find_descendant(data_dir: &Path) -> Option<Self> {
-        Self::all_using(data_dir).find(|agent| {
-            successors(parent_of(agent.pid), |pid| parent_of(*pid)).any(|pid| pid == Pid::this())
-        })
+        Self::all_using(data_dir).find(|agent| is_descendant(agent.pid))
     }
 
     fn all_using(data_dir: &Path) -> impl Iterator<Item = Self> {
@@ -184,12 +181,6 @@ pub(super) fn is_in_nested_pid_namespace(process: &Path) -> bool {
     depth(process)
         .zip(depth(Path::new("/proc/self")))
         .is_some_and(|(depth, own_depth)| depth > own_depth)
-}
-
-fn parent_of(pid: Pid) -> Option<Pid> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"))?;
-    parent.trim().parse().ok().map(Pid::from_raw)
 }
 
 /// Returns a process's start time, which the kernel reports relative to boot.
