@@ -9,7 +9,7 @@ tls: {{ or .Values.secure (has "tls" $components) }}
 gossipEncryption: {{ or .Values.secure (has "gossip-encryption" $components) }}
 firstStep: {{ has "secure/step-1" $components }}
 anyStep: {{ or (has "secure/step-1" $components) (has "secure/step-2" $components) }}
-external: {{ or (has "external" $components) (eq true (.Values.external).enabled) }}
+external: {{ or (has "external" $components) (eq true .Values.external.enabled) }}
 kubernetesApi: {{ not (has "no-kubernetes-api" $components) }}
 locks: {{ has "locks" $components }}
 nodeAddress: {{ has "node-address" $components }}

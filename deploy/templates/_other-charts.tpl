@@ -41,8 +41,7 @@ secretsBackend.vault.enabled: {}
 {{- end -}}
 
 {{- /*
-Returns a line for each value of another chart that does not have its usual effect here. Earlier
-versions of this chart accepted them.
+Returns a line for each value of another chart that does not have its usual effect here.
 */ -}}
 {{- define "convene.misleadingValues" -}}
 {{- range $name, $counterpart := include "convene.globalCounterparts" . | fromYaml -}}

@@ -93,10 +93,10 @@ break upgrades.
 {{- define "convene.warnings" -}}
 {{- $on := include "convene.parts" . | fromYaml -}}
 {{- $result := include "convene.result" . | fromYaml -}}
-{{- $type := toString (.Values.service).type -}}
+{{- $type := toString .Values.service.type -}}
 {{- $ways := list -}}
 {{- if has $type (list "LoadBalancer" "NodePort") }}{{ $ways = append $ways (printf "service.type=%s" $type) }}{{ end -}}
-{{- if (.Values.ingress).enabled }}{{ $ways = append $ways "ingress.enabled" }}{{ end -}}
+{{- if .Values.ingress.enabled }}{{ $ways = append $ways "ingress.enabled" }}{{ end -}}
 {{- if $on.external }}{{ $ways = append $ways "external" }}{{ end -}}
 {{- if .Values.client.enabled }}{{ $ways = append $ways "the host port of client.enabled" }}{{ end -}}
 {{- $isOverridden := and $result.isOpen $on.acls (not $on.anyStep) -}}
@@ -116,7 +116,7 @@ Any Pod can read and change its data.
 
 WARNING: extraConfig or extraArgs turns off ports.{{ $on.tls | ternary "https" "http" }}. The Service consul, backups and tests need this port.
 {{- end }}
-{{- if and $result.verifiesCallers (or (.Values.ingress).enabled .Values.monitoring.enabled) }}
+{{- if and $result.verifiesCallers (or .Values.ingress.enabled .Values.monitoring.enabled) }}
 
 WARNING: With tls.https.verify_incoming, Consul rejects connections from the Ingress controller and from Prometheus, unless they present a client certificate signed by Consul's CA.
 {{- end }}

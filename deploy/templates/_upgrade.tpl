@@ -69,7 +69,7 @@ modified. The lookups here must never affect the rendered output, because they r
       (printf "  %s rollout status statefulset consul-server" $kubectl)
     -}}
     {{- $lines | join "\n" | fail -}}
-  {{- else if and $on.external (eq (dig "spec" "type" "" $service) "LoadBalancer") (ne ((.Values.external).loadBalancerClass | default $class) $class) -}}
+  {{- else if and $on.external (eq (dig "spec" "type" "" $service) "LoadBalancer") (ne (.Values.external.loadBalancerClass | default $class) $class) -}}
     {{- fail (printf "external.loadBalancerClass: Kubernetes cannot change the class of an existing load balancer. Set external.loadBalancerClass=%q." $class) -}}
   {{- else if and $on.external (gt (int $old.count) (int .Values.replicaCount)) -}}
     {{- fail (printf "replicaCount: Servers need their load balancers until they have left the cluster. First run this command, and wait until their Pods are gone: %s scale statefulset consul-server --replicas=%v" $kubectl .Values.replicaCount) -}}
@@ -200,7 +200,7 @@ number, only one of them would be updated.
       {{- end -}}
     {{- end -}}
     {{- /* DNS is moving back from the consul-dns Service. */ -}}
-    {{- $type := ($.Values.service).type | default "ClusterIP" -}}
+    {{- $type := $.Values.service.type | default "ClusterIP" -}}
     {{- if and (eq $name "consul") (ne $type "LoadBalancer") (not (toJson $service.spec.ports | contains `"dns-`)) -}}
       {{- $moves = true -}}
       {{- $patch = list (dict "op" "add" "path" "/spec/type" "value" $type) (dict "op" "add" "path" "/spec/loadBalancerSourceRanges" "value" list) -}}

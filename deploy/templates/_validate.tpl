@@ -29,17 +29,17 @@
   {{- fail "sync.namespaces: List the namespaces whose Pods may register services in Consul, or set \"*\" for all. Pods in these namespaces can register under each other's service names." -}}
 {{- else if and .Values.sync.enabled (regexMatch `\*,|,\*` (join "," .Values.sync.namespaces)) -}}
   {{- fail "sync.namespaces: \"*\" allows all namespaces, so it cannot be combined with names." -}}
-{{- else if and (.Values.fastFailover).enabled (not $on.kubernetesApi) -}}
+{{- else if and .Values.fastFailover.enabled (not $on.kubernetesApi) -}}
   {{- fail "fastFailover.enabled: This requires access to the Kubernetes API, which the component no-kubernetes-api removes. Use only one of the two." -}}
-{{- else if and (eq true (.Values.external).enabled) $on.podIp -}}
+{{- else if and (eq true .Values.external.enabled) $on.podIp -}}
   {{- fail "external.enabled: This turns the per-Pod Services into load balancers, but the component pod-ip removes those Services. Use only one of the two." -}}
 {{- end -}}
 
-{{- if and (eq (toString (.Values.service).type) "LoadBalancer") (or (not $on.acls) $on.anyStep) $result.isOpen (not .Values.service.loadBalancerSourceRanges) -}}
+{{- if and (eq (toString .Values.service.type) "LoadBalancer") (or (not $on.acls) $on.anyStep) $result.isOpen (not .Values.service.loadBalancerSourceRanges) -}}
   {{- fail "service.type: Consul accepts requests without a token, so a load balancer would let anyone who can reach it change the data. Set secure=true, or restrict access with service.loadBalancerSourceRanges." -}}
-{{- else if and (.Values.ingress).enabled (not .Values.ingress.tls) (not (kindIs "bool" .Values.ingress.tls)) -}}
+{{- else if and .Values.ingress.enabled (not .Values.ingress.tls) (not (kindIs "bool" .Values.ingress.tls)) -}}
   {{- fail "ingress.tls: Tokens pass through the Ingress. Set this value to true, or to a list of certificates. Set it to false only if the Ingress controller or a load balancer has its own certificate, or if you accept plain HTTP." -}}
-{{- else if and (.Values.ingress).enabled (eq "true" (toString .Values.ingress.tls)) (not .Values.ingress.hostname) -}}
+{{- else if and .Values.ingress.enabled (eq "true" (toString .Values.ingress.tls)) (not .Values.ingress.hostname) -}}
   {{- fail "ingress.tls: This requires ingress.hostname." -}}
 {{- end -}}
 

@@ -125,7 +125,7 @@ volumeMounts:
 Returns the annotations of the backup ServiceAccount, which is created only if there are any.
 */ -}}
 {{- define "convene.backupAccount" -}}
-{{- include "convene.strings" (list (.Values.serviceAccount).annotations (.Values.backup.serviceAccount).annotations) -}}
+{{- include "convene.strings" (list .Values.serviceAccount.annotations .Values.backup.serviceAccount.annotations) -}}
 {{- end -}}
 
 {{- if .Values.backup.enabled }}

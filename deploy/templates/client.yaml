@@ -109,7 +109,7 @@ spec:
             # Keep this equal to terminationGracePeriodSeconds, which clients cannot read from the
             # Kubernetes API.
             - {name: CONVENE_GRACE_PERIOD, value: 30s}
-            {{- if eq (toString (.Values.autoRepair).enabled) "false" }}
+            {{- if not .Values.autoRepair.enabled }}
             - {name: CONVENE_AUTO_REPAIR, value: "false"}
             {{- end }}
             {{- if $on.tls }}

@@ -2,7 +2,7 @@
 A single server has no quorum to protect, and a budget would block the eviction of its Pod for as long as that Pod is unready.
 `unhealthyPodEvictionPolicy: AlwaysAllow` is no alternative: it would also evict voters of a larger cluster that are merely unready.
 */}}
-{{- if and (ne (int .Values.replicaCount) 1) (ne (toString (.Values.podDisruptionBudget).enabled) "false") }}
+{{- if and (ne (int .Values.replicaCount) 1) .Values.podDisruptionBudget.enabled }}
 # Limits node drains to one server at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget

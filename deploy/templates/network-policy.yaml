@@ -1,4 +1,4 @@
-{{- if (.Values.networkPolicy).enabled }}
+{{- if .Values.networkPolicy.enabled }}
 {{- $on := include "convene.parts" . | fromYaml }}
 {{- $ports := (include "convene.result" . | fromYaml).ports }}
 apiVersion: networking.k8s.io/v1

@@ -5,7 +5,7 @@ kind: ServiceAccount
 metadata:
   name: consul-server
   namespace: {{ .Release.Namespace | quote }}
-  {{- include "convene.metadata" (dict "context" . "annotations" (.Values.serviceAccount).annotations) | nindent 2 }}
+  {{- include "convene.metadata" (dict "context" . "annotations" .Values.serviceAccount.annotations) | nindent 2 }}
 automountServiceAccountToken: false
 {{- if $on.kubernetesApi }}
 ---
@@ -73,7 +73,7 @@ metadata:
   {{- include "convene.metadata" (dict "context" .) | nindent 2 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: consul-server}
 subjects: [{kind: ServiceAccount, name: consul-server, namespace: {{ .Release.Namespace | quote }}}]
-{{- if (.Values.fastFailover).enabled }}
+{{- if .Values.fastFailover.enabled }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

@@ -7,9 +7,9 @@ kind: Service
 metadata:
   name: consul
   namespace: {{ .Release.Namespace | quote }}
-  {{- include "convene.metadata" (dict "context" . "annotations" (.Values.service).annotations) | nindent 2 }}
+  {{- include "convene.metadata" (dict "context" . "annotations" .Values.service.annotations) | nindent 2 }}
 spec:
-  {{- $type := (.Values.service).type | default "ClusterIP" }}
+  {{- $type := .Values.service.type | default "ClusterIP" }}
   {{- if ne $type "ClusterIP" }}
   type: {{ $type }}
   {{- end }}
@@ -93,12 +93,12 @@ kind: Service
 metadata:
   name: consul-server-{{ $number }}
   namespace: {{ $.Release.Namespace | quote }}
-  {{- $annotations := $isExternal | ternary ($.Values.external).annotations nil }}
+  {{- $annotations := $isExternal | ternary $.Values.external.annotations nil }}
   {{- include "convene.metadata" (dict "context" $ "component" "server" "annotations" $annotations) | nindent 2 }}
 spec:
   {{- if $isExternal }}
   type: LoadBalancer
-  {{- with ($.Values.external).loadBalancerClass }}
+  {{- with $.Values.external.loadBalancerClass }}
   loadBalancerClass: {{ . | quote }}
   {{- end }}
   {{- else if $on.external }}

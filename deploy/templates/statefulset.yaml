@@ -5,7 +5,7 @@
 {{- $config := include "convene.extraConfig" . | fromJson }}
 {{- $result := include "convene.result" . | fromYaml }}
 {{- $ports := $result.ports }}
-{{- $gracePeriod := .Values.terminationGracePeriodSeconds | default 120 | int }}
+{{- $gracePeriod := int .Values.terminationGracePeriodSeconds }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -133,7 +133,7 @@ spec:
             # Keep this equal to terminationGracePeriodSeconds. convene falls back on it if it
             # cannot read its Pod.
             - {name: CONVENE_GRACE_PERIOD, value: {{ $gracePeriod }}s}
-            {{- if eq (toString (.Values.autoRepair).enabled) "false" }}
+            {{- if not .Values.autoRepair.enabled }}
             - {name: CONVENE_AUTO_REPAIR, value: "false"}
             {{- end }}
             {{- if $on.tls }}

@@ -262,6 +262,7 @@ fn invalid_values_are_rejected_by_name() {
         ("ingress.enabled=true", "ingress.tls"),
         ("backup=null", "'backup'"),
         ("secure=null", "'secure'"),
+        ("ingress=null", "'ingress'"),
         (
             "resources.requests.memory=1GB",
             "/resources/requests/memory",

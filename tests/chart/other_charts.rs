@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use tempfile::TempDir;
 
-/// Foreign values that earlier versions of the chart accepted, and their equivalents in this chart.
+/// Foreign values that only cause a warning in an upgrade, and their equivalents in this chart.
 const ACCEPTED: [(&str, &str); 7] = [
     ("global.datacenter=prod", "extraConfig.datacenter"),
     ("global.gossipEncryption.autoGenerate=true", "secure"),

@@ -1,10 +1,12 @@
 //! Tests that each chart value takes effect, alone and in combination. The cases are in
 //! `values.yaml`.
 
-use super::{DEPLOY, SERVERS, objects, template, values_file};
+use super::{DEPLOY, EVERYTHING, SERVERS, objects, template, values_file};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
+use std::process::Command;
+use support::command::run;
 
 /// The contents of `values.yaml`.
 #[derive(Deserialize)]
@@ -202,26 +204,21 @@ fn any_two_values_work_together() {
     }
 }
 
-/// With `--reuse-values`, Helm uses the previous chart's defaults, which lack the new values.
+/// With `--reuse-values`, Helm uses the defaults of the installed chart, which lack newer values.
 #[test]
 #[ignore = "needs helm"]
-fn renders_with_the_defaults_of_version_0_1_0() {
-    let defaults = std::fs::read_to_string(format!("{DEPLOY}/values.yaml")).unwrap();
-    let mut values: Value = serde_saphyr::from_str(&defaults).unwrap();
-    let earlier = "replicaCount podAntiAffinityPreset extraConfig secure ui image conveneImage imagePullSecrets persistence resources nodeSelector tolerations priorityClassName backup monitoring client sync components";
-    for (name, value) in values.as_object_mut().unwrap() {
-        if !earlier.split(' ').any(|earlier| earlier == name) {
-            *value = Value::Null;
-        }
+fn renders_with_the_defaults_of_the_released_chart() {
+    let directory = tempfile::tempdir().unwrap();
+    let chart = directory.path().join("chart");
+    run(Command::new("cp").args(["-r", DEPLOY]).arg(&chart)).unwrap();
+    let released = include_str!("released-values.yaml");
+    std::fs::write(chart.join("values.yaml"), released).unwrap();
+    for values in ["secure=true", EVERYTHING] {
+        let render = |chart: &str| {
+            // A release may change the images.
+            let images = "--set=image.tag=a,conveneImage.tag=a,backup.image.tag=a";
+            objects(&template(chart, &["--set", values, images]).unwrap())
+        };
+        assert_eq!(render(chart.to_str().unwrap()), render(DEPLOY));
     }
-    values["image"]["pullPolicy"] = Value::Null;
-    values["monitoring"]["labels"] = Value::Null;
-    for field in ["extraEnvVars", "serviceAccount"] {
-        values["backup"][field] = Value::Null;
-    }
-    values["backup"]["enabled"] = json!(true);
-    assert_eq!(
-        render(&values),
-        render(&json!({"backup": {"enabled": true}}))
-    );
 }
