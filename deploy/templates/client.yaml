@@ -51,10 +51,6 @@ spec:
         - name: convene
           args: [install, /shared]
           {{- include "convene.container" (list . .Values.conveneImage (dict "requests" (dict "cpu" "10m" "memory" "16Mi"))) | nindent 10 }}
-          {{- if $on.acls }}
-          env:
-            - {name: CONSUL_HTTP_TOKEN_FILE, value: /consul/config/token}
-          {{- end }}
           volumeMounts:
             - {name: convene, mountPath: /shared}
       containers:

@@ -77,15 +77,6 @@ spec:
         - name: convene
           args: [install, /shared]
           {{- include "convene.container" (list . .Values.conveneImage (dict "requests" (dict "cpu" "10m" "memory" "16Mi"))) | nindent 10 }}
-          {{- if or $on.acls (not $on.kubernetesApi) }}
-          env:
-            {{- if not $on.kubernetesApi }}
-            - {name: CONVENE_EXPECT, value: {{ .Values.replicaCount | quote }}}
-            {{- end }}
-            {{- if $on.acls }}
-            - {name: CONSUL_HTTP_TOKEN_FILE, value: /consul/config/token}
-            {{- end }}
-          {{- end }}
           volumeMounts:
             - {name: convene, mountPath: /shared}
         {{- range .Values.initContainers }}

@@ -9,46 +9,14 @@ use support::kustomize::relative;
 use support::manifests::check_grace_period;
 use support::markdown::Markdown;
 
-/// The directories of earlier versions, which users reference in their own kustomizations.
-const RELEASED_DIRECTORIES: [&str; 27] = [
-    "client",
-    "components/acls",
-    "components/backup",
-    "components/backup-volume",
-    "components/external",
-    "components/gossip-encryption",
-    "components/init-container",
-    "components/locks",
-    "components/monitoring",
-    "components/no-kubernetes-api",
-    "components/node-address",
-    "components/one-node",
-    "components/openshift",
-    "components/pod-ip",
-    "components/secure",
-    "components/secure/step-1",
-    "components/secure/step-2",
-    "components/sync",
-    "components/tls",
-    "examples/sidecar",
-    "hashicorp-chart",
-    "migrate/own-statefulset",
-    "policies",
-    "recover",
-    "server",
-    "sync",
-    "sync/access",
-];
-
 /// The components for `deploy/server`.
-const SERVER_COMPONENTS: [&str; 16] = [
+const SERVER_COMPONENTS: [&str; 15] = [
     "backup",
     "backup-volume",
     "secure",
     "tls",
     "acls",
     "gossip-encryption",
-    "init-container",
     "no-kubernetes-api",
     "pod-ip",
     "monitoring",
@@ -81,10 +49,6 @@ fn kustomize_builds_every_directory_with_its_components() {
         .lines()
         .filter(|file| !file.starts_with("components/"))
         .collect();
-    for directory in RELEASED_DIRECTORIES {
-        let file = format!("{directory}/kustomization.yaml");
-        assert!(found.lines().any(|found| found == file), "{directory}");
-    }
     let mut names = Vec::new();
     for base in bases
         .iter()

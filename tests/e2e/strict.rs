@@ -35,7 +35,7 @@ const KUSTOMIZATIONS: [(&str, &[&str]); 13] = [
     ),
     (
         "server",
-        &["init-container", "no-kubernetes-api", "openshift", "pod-ip"],
+        &["no-kubernetes-api", "openshift", "pod-ip", "init-container"],
     ),
     ("server", &["secure", "secure/step-1"]),
     ("server", &["secure", "secure/step-2"]),

@@ -37,7 +37,7 @@ pub fn has_dns_token() -> bool {
 
 /// Writes a kustomization that uses the test cluster's images. `consul_image` names an
 /// environment variable, `resource` a path in the repository, and `components` directories in
-/// `deploy/components`.
+/// `deploy/components`, or `init-container`, which only the tests have.
 pub fn write(
     directory: &Path,
     namespace: &str,
@@ -48,7 +48,10 @@ pub fn write(
 ) {
     let components: Vec<String> = components
         .iter()
-        .map(|name| relative(directory, &format!("deploy/components/{name}")))
+        .map(|&name| match name {
+            "init-container" => relative(directory, "tests/support/components/init-container"),
+            _ => relative(directory, &format!("deploy/components/{name}")),
+        })
         .collect();
     let images = [
         ("convene", image_from_env("CONVENE_IMAGE")),

@@ -31,8 +31,7 @@ patches:
       spec:
         template:
           spec:
-            initContainers: [{name: convene, env: &token [{name: CONSUL_HTTP_TOKEN_FILE, value: /consul/config/token}]}]
-            containers: [{name: consul, env: *token}]
+            containers: [{name: consul, env: [{name: CONSUL_HTTP_TOKEN_FILE, value: /consul/config/token}]}]
   - target: {kind: ConfigMap, name: "consul-(server|client)-config"}
     patch: |
       apiVersion: v1

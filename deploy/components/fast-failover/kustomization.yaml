@@ -1,7 +1,6 @@
 # For deploy/server: if a server's node dies, the `consul` Service stops routing to it within
 # seconds instead of a minute. The `admin` and `edit` roles cannot grant the required permission.
-# Running servers pick it up within 30 s, without a restart. This has no effect with
-# components/init-container, where convene does not keep running. See
+# Running servers pick it up within 30 s, without a restart. See
 # docs/reference/servers.md#a-node-dies.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component

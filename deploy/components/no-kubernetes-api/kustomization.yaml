@@ -1,6 +1,6 @@
 # For deploy/server: removes access to the Kubernetes API. The servers discover each other through
 # DNS, and run without a cluster marker or a restart lock. DNS does not provide the number of
-# servers, so change both occurrences of CONVENE_EXPECT below unless you have three.
+# servers, so change CONVENE_EXPECT below unless you have three.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:
@@ -12,7 +12,6 @@ patches:
         template:
           spec:
             automountServiceAccountToken: false
-            initContainers: [{name: convene, env: [{name: CONVENE_EXPECT, value: "3"}]}]
             containers: [{name: consul, env: [{name: CONVENE_EXPECT, value: "3"}]}]
   - patch: |
       apiVersion: rbac.authorization.k8s.io/v1
