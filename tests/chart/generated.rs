@@ -98,8 +98,6 @@ trait Edit {
     fn edit(&self, from: &str, to: &str) -> String;
     /// Removes the lines that contain any of the patterns.
     fn without_lines(&self, patterns: &[&str]) -> String;
-    /// Moves each line that contains `line` below the next line that contains `anchor`.
-    fn move_below(&self, line: &str, anchor: &str) -> String;
 }
 
 impl Edit for str {
@@ -115,18 +113,6 @@ impl Edit for str {
         self.split_inclusive('\n')
             .filter(|line| !patterns.iter().any(|pattern| line.contains(pattern)))
             .collect()
-    }
-
-    fn move_below(&self, line: &str, anchor: &str) -> String {
-        let mut lines: Vec<&str> = self.split_inclusive('\n').collect();
-        for from in (0..lines.len()).rev() {
-            if lines[from].contains(line) {
-                let distance = lines[from..].iter().position(|it| it.contains(anchor));
-                lines[from..=from + distance.unwrap()].rotate_left(1);
-            }
-        }
-        assert_ne!(lines.concat(), self, "no {line:?}");
-        lines.concat()
     }
 }
 
@@ -160,14 +146,10 @@ fn server_services(chart: &Chart) -> String {
     .join("---\n")
 }
 
-/// Returns the backup CronJobs. Two lists keep the order that they have always had in kustomize,
-/// because users patch them by index.
 fn backup_jobs(chart: &Chart) -> String {
     ["consul-backup", "consul-restore", "consul-restore-preview"]
         .map(|name| chart.get(name, &["CronJob"]))
         .join("---\n")
-        .move_below("{name: bucket, secret: ", "{name: ca, configMap: ")
-        .move_below("{name: KEEP, ", "{name: RCLONE_CONFIG, ")
         .edit("secretName: \"consul-backup\"", "secretName: consul-backup")
 }
 
@@ -248,8 +230,7 @@ fn compact(mut rules: Vec<Rule>) -> Vec<Rule> {
     merged
 }
 
-/// Returns the RBAC objects for three servers named `consul`, with the rules in the compact order
-/// that users' patches expect.
+/// Returns the RBAC objects for three servers named `consul`, with the rules merged.
 fn own_stateful_set_access(chart: &Chart) -> String {
     let role = chart.get("consul-server", &["Role"]);
     let (metadata, rules) = role.split_once("rules:\n").unwrap();
