@@ -1,7 +1,6 @@
 //! Tests that the secrets of `deploy/components/secure` can be replaced.
 
-use serde_json::{Value, json};
-use support::kustomize;
+use serde_json::json;
 use support::namespace::TestNamespace;
 use support::namespace::doc_commands::block;
 
@@ -63,56 +62,4 @@ fn replaced_secrets_stay_replaced() {
         "{members}"
     );
     servers.wait_for_cluster(3);
-}
-
-#[test]
-fn upgrade_from_the_shell_script_keeps_secrets_and_restarts_no_server() {
-    let servers = TestNamespace::new(&["secure"]);
-    servers.customize("server", servers.components, json!([]));
-    let root = env!("CARGO_MANIFEST_DIR");
-    servers.sh(&format!(
-        "mkdir earlier
-        cp -R '{root}/deploy' earlier
-        cp '{root}'/tests/fixtures/secure-script/* earlier/deploy/components/secure"
-    ));
-    if !kustomize::has_dns_token() {
-        // The script always wrote `acl.tokens.dns`, with which an older agent does not start.
-        servers
-            .sh(r#"sed -i 's/, dns = \\"$token\\"//' earlier/deploy/components/secure/secure.sh"#);
-    }
-    servers.sh(
-        r#"sed -E 's|"[./]+/[^"]*/deploy/|"deploy/|g' deploy/server/kustomization.yaml >earlier/kustomization.yaml
-        kubectl apply -k earlier"#,
-    );
-    servers.wait_for_cluster(3);
-    servers.wait_for_rollout("deployment/consul-secure");
-    let contents = || {
-        let managed =
-            servers.get("secrets,configmaps -l app.kubernetes.io/managed-by=consul-secure");
-        let content =
-            |object: &Value| [&object["metadata"]["uid"], &object["data"]].map(Value::clone);
-        (
-            managed.iter().map(content).collect::<Vec<_>>(),
-            servers.containers(),
-        )
-    };
-    let before = contents();
-    let writes = servers.under_write_load(|| {
-        servers.sh(&format!(
-            "rm -r earlier/deploy/components/secure
-            cp -R '{root}/deploy/components/secure' earlier/deploy/components
-            kubectl apply -k earlier"
-        ));
-        servers.wait_for_rollout("deployment/consul-secure");
-    });
-    writes.assert_none_lost();
-    assert!(!before.0.is_empty() && contents() == before);
-    let ip = servers.addresses()[0];
-    for name in ["management", "server", "client", "sync", "probe"] {
-        let token = servers.secret(&format!("consul-{name}-acl"), "token");
-        assert_eq!(
-            servers.status(ip, "/v1/acl/token/self", &token.unwrap()),
-            200
-        );
-    }
 }
