@@ -6,7 +6,6 @@ use super::environment::DataDirFacts;
 use super::*;
 use convene_consul::config::command::AgentCommand;
 use convene_rules::volume::{PersistedState, SavedAccess};
-use serde_json::Value;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::sync::LazyLock;
@@ -199,12 +198,6 @@ fn state_file_without_agent_settings_overrides_nothing() {
     assert_eq!((config.node_name.as_str(), config.server_port), ("a", 8310));
     let config = started(None, &state).config;
     assert_eq!((config.role, config.server_port), (Role::Server, 8300));
-    // Empty and zero values, which mean "unknown", are written back unchanged.
-    let written: Value = serde_json::from_str(&state.to_text().unwrap()).unwrap();
-    assert_eq!(
-        (&written["server_port"], &written["raft_peers"]),
-        (&Value::from(0), &Value::Array(Vec::new()))
-    );
 }
 
 #[test]

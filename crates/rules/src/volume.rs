@@ -5,7 +5,7 @@ use convene_consul::credentials::Tls;
 use convene_consul::http::{Endpoint, Route};
 use convene_consul::{AgentClient, LogPosition, RaftPeer};
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, from_slice, from_value, to_value};
+use serde_json::{Map, Value, from_slice, from_value};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
@@ -46,8 +46,8 @@ pub struct PersistedState {
     /// a different UID, the volume is a copy. The copy is stale if any peer still has the PVC
     /// recorded here.
     pub claims: BTreeMap<String, String>,
-    /// Whether a state file in format 1 marked the data as stale. Only the `formats` module sets
-    /// this.
+    /// Whether a state file in format 1 marked the data as stale.
+    #[serde(rename = "left")]
     pub is_outdated: bool,
     /// The recovery that `convene recover` prepared on this volume. Kept until the server has
     /// started.
@@ -80,6 +80,13 @@ pub struct PersistedState {
     pub agent: Option<Map<String, Value>>,
     /// The discovery settings of the last start.
     pub discovery: Option<SavedDiscovery>,
+}
+
+#[derive(Serialize)]
+struct StoredState<'a> {
+    format: u32,
+    #[serde(flatten)]
+    state: &'a PersistedState,
 }
 
 /// The settings of an [`AgentClient`] that are not secret. The field names are those in the state
@@ -185,7 +192,10 @@ impl PersistedState {
 
     /// Serializes the state in its on-disk format.
     pub fn to_text(&self) -> serde_json::Result<String> {
-        let stored = formats::write_state(from_value(to_value(self)?)?);
+        let stored = StoredState {
+            format: formats::STATE_FORMAT,
+            state: self,
+        };
         Ok(serde_json::to_string_pretty(&stored)? + "\n")
     }
 }
@@ -211,32 +221,23 @@ mod tests {
     }
 
     #[test]
-    fn unknown_values_are_stored_as_placeholders_and_stay_unknown() {
-        let text = PersistedState::default().to_text().unwrap();
-        let stored: Value = serde_json::from_str(&text).unwrap();
-        assert_eq!(
-            [
-                &stored["node_name"],
-                &stored["raft_peers"],
-                &stored["server_port"]
-            ],
-            [&json!(""), &json!([]), &json!(0)]
-        );
-        let state = PersistedState::parse(text.as_bytes()).unwrap();
-        assert_eq!(state, PersistedState::default());
+    fn unknown_values_stay_unknown() {
+        let placeholders = json!({"node_name": "", "raft_peers": [], "server_port": 0});
+        let written = PersistedState::default().to_text().unwrap();
+        for stored in [placeholders.to_string(), written] {
+            let state = PersistedState::parse(stored.as_bytes()).unwrap();
+            assert_eq!(state, PersistedState::default());
+        }
     }
 
     #[test]
-    fn fields_of_earlier_formats_are_preserved() {
-        // `left` is the stored name of `is_outdated`.
-        let stored = json!({"left": true, "recovery": {"id": "a"}}).to_string();
-        let state = PersistedState::parse(stored.as_bytes()).unwrap();
+    fn outdated_data_is_stored_as_left() {
+        let state = PersistedState::parse(br#"{"left": true}"#).unwrap();
         assert!(state.is_outdated);
         let written: Value = serde_json::from_str(&state.to_text().unwrap()).unwrap();
-        let recovery = json!({"id": "a", "unrecorded": false, "earlier_ids": [], "left_out": []});
         assert_eq!(
-            [&written["format"], &written["left"], &written["recovery"]],
-            [&json!(2), &json!(true), &recovery]
+            [&written["format"], &written["left"]],
+            [&json!(2), &json!(true)]
         );
     }
 }

@@ -130,7 +130,7 @@ fn servers_with_lost_data_are_recognized_behind_new_services() {
     }
 }
 
-/// Earlier builds recorded the PVC at the data directory, even if the Raft log had its own.
+/// A stored state file can name the PVC at the data directory, even if the Raft log has its own.
 #[test]
 #[ignore = "needs consul"]
 fn servers_with_a_pvc_for_the_raft_log_are_no_copies_after_an_upgrade() {
@@ -609,7 +609,7 @@ fn assert_format_loads(consul: &Path, format: &str) {
         marker["metadata"]["ownerReferences"],
         json("marker.json")["metadata"]["ownerReferences"]
     );
-    // An earlier version of convene reads these fields after a rollback.
+    // The last release reads these fields after a rollback.
     for field in ["id", "generations", "claims", "node_ids"] {
         let before = &json("marker.json")["data"][field];
         assert!(
