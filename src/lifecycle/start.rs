@@ -13,7 +13,7 @@
 //! 6. `old_address` makes the peers' gossip accept a new address.
 //! 7. `promotion` records whether the server joins as a non-voter.
 //! 8. `delete_one_shot_files` deletes the `START_NOW` file, with which the operator forces a start,
-//!    and Consul's `server_metadata.json`.
+//!    and Consul's `server_metadata.json`. The record of another cluster is deleted too.
 //! 9. `render` writes the agent's config, with the backend that `log_store` selects.
 //!
 //! The steps are idempotent: a second run with the same inputs writes the same files.
@@ -171,6 +171,7 @@ async fn prepare_server(
     );
     node_id::delete_unused_file(context)?;
     delete_one_shot_files(context)?;
+    delete_file(context, OTHER_CLUSTER)?;
     // A killed agent leaves its read limit behind. No agent loads that file unless it is set again.
     let _ = context.data.delete_file(READ_LIMIT);
     Ok(Prepared {
@@ -411,8 +412,7 @@ async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
     })
 }
 
-/// Deletes [`START_NOW`] and [`OTHER_CLUSTER`], which apply to a single start, and
-/// [`SERVER_METADATA_FILE`].
+/// Deletes [`START_NOW`], which applies to a single start, and [`SERVER_METADATA_FILE`].
 ///
 /// Consul refuses to start if [`SERVER_METADATA_FILE`] is corrupt or more than a week old, so a
 /// cluster that was down for a week would never come back. Deleting the file also disables Consul's
@@ -421,15 +421,19 @@ async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
 /// `server_rejoin_age_max`.
 fn delete_one_shot_files(context: &Context) -> Result<(), Failure> {
     let Context { config, data, .. } = context;
-    for file in [START_NOW, OTHER_CLUSTER] {
-        if let Err(error) = data.delete_file(file) {
-            handle_unwritable_volume(context, error)?;
-        }
-    }
+    delete_file(context, START_NOW)?;
     if config.agent().get("server_rejoin_age_max").is_none() {
         let _ = fs::remove_file(data.path.join(SERVER_METADATA_FILE));
     }
     Ok(())
+}
+
+/// Deletes a file of the volume, if it exists and the volume is writable.
+fn delete_file(context: &Context, name: &str) -> Result<(), Failure> {
+    match context.data.delete_file(name) {
+        Ok(_) => Ok(()),
+        Err(error) => handle_unwritable_volume(context, error),
+    }
 }
 
 /// Handles a full or read-only volume. That is fatal for an empty server, and only a warning for a

@@ -1,22 +1,22 @@
 //! The server's node ID at a start: reads what [the rules](convene_rules::start::node_id) need, and
 //! reports an ID or a name that is lost, overridden or used twice.
 
-use super::handle_unwritable_volume;
+use super::delete_file;
 use crate::lifecycle::cluster::marker::new_id;
 use crate::lifecycle::context::Context;
 use crate::settings::Config;
 use crate::volume::{DataDir, NODE_ID};
+use convene_consul::is_uuid;
 use convene_report::{Failure, Reason};
 use convene_rules::cluster::ledger::{NodeIdSource, VolumeRecord};
 use convene_rules::start::node_id::{Damage, NodeIdFile, NodeIdSetting, warning};
 use convene_rules::start::{Decision, StartFacts, StartPlan, decide, inherited_node_id};
 use tracing::warn;
-use uuid::fmt::Hyphenated;
 
 pub(super) fn file(data: &DataDir, volume: &VolumeRecord) -> NodeIdFile {
     match &volume.node_id {
         _ if !volume.has_data => NodeIdFile::NotYetUsed,
-        Some(id) if id.parse::<Hyphenated>().is_ok() => NodeIdFile::Valid,
+        Some(id) if is_uuid(id) => NodeIdFile::Valid,
         Some(_) => NodeIdFile::Lost(Damage::Invalid),
         None if data.path.join(NODE_ID).exists() => NodeIdFile::Lost(Damage::Empty),
         None => NodeIdFile::Lost(Damage::Missing),
@@ -54,11 +54,8 @@ pub(super) fn source(config: &Config, start: StartPlan, facts: &StartFacts<'_>) 
 /// the first start can leave such a file behind, and Consul rejects it.
 pub(super) fn delete_unused_file(context: &Context) -> Result<(), Failure> {
     let data = &context.data;
-    if matches!(data.node_id(), Ok(None))
-        && !data.has_raft_log()?
-        && let Err(error) = data.delete_file(NODE_ID)
-    {
-        return handle_unwritable_volume(context, error);
+    if matches!(data.node_id(), Ok(None)) && !data.has_raft_log()? {
+        delete_file(context, NODE_ID)?;
     }
     Ok(())
 }

@@ -58,3 +58,11 @@ fn lost_node_id_is_not_replaced() {
     start_as_client(&mut server);
     assert!(!server.data.join("node-id").exists());
 }
+
+#[test]
+fn record_of_another_cluster_is_kept() {
+    let (_kubernetes, mut server) = server_with_data();
+    write_file(&server, "convene/other-cluster", "no shared Raft peer");
+    start_as_client(&mut server);
+    assert!(server.data.join("convene/other-cluster").exists());
+}
