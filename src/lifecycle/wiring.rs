@@ -340,8 +340,7 @@ fn no_server_found(config: &Config, discovery: &Discovery) -> Failure {
 
 /// Reports a peer that fails the TLS handshake, which rules out discovery and the network.
 fn tls_failed(discovery: &Discovery) -> Option<Failure> {
-    let mut peers = discovery.peers.iter();
-    let peer = peers.find(|peer| matches!(peer.status, PeerStatus::TlsFailed(_)))?;
+    let peer = discovery.peer_with_tls_failure()?;
     let message = format!(
         "{} {}. Check the certificates and CA files of both servers, and look for \
          CertificateUnusable in their logs",

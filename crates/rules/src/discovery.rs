@@ -100,6 +100,13 @@ impl Discovery {
             .filter_map(|peer| Some((peer, peer.view()?)))
     }
 
+    /// Returns the first peer that failed the TLS handshake.
+    pub fn peer_with_tls_failure(&self) -> Option<&Peer> {
+        self.peers
+            .iter()
+            .find(|peer| matches!(peer.status, PeerStatus::TlsFailed(_)))
+    }
+
     /// Returns the first of [`Self::leaders`].
     pub fn leader(&self) -> Option<(&Peer, &PeerView, SocketAddr)> {
         self.leaders().next()

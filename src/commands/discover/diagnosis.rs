@@ -6,7 +6,7 @@ use crate::lifecycle::wiring::{self, ApiProblem};
 use convene_consul::AgentClient;
 use convene_consul::rpc::diagnose_certificate;
 use convene_report::{Failure, Reason};
-use convene_rules::discovery::{Discovery, Peer, PeerStatus};
+use convene_rules::discovery::{Discovery, Peer};
 use convene_rules::volume::PersistedState;
 use serde_json::{Value, json};
 
@@ -123,8 +123,7 @@ fn diagnose_tls_files(consul: &AgentClient, discovery: &Discovery) -> Option<Fai
     if discovery.peers.iter().any(Peer::responds) {
         return None;
     }
-    let mut peers = discovery.peers.iter();
-    let peer = peers.find(|peer| matches!(peer.status, PeerStatus::TlsFailed(_)))?;
+    let peer = discovery.peer_with_tls_failure()?;
     let message = format!("with the current TLS files, {} {}", peer.name, peer.status);
     Some(Failure::new(Reason::CertificateUnusable, message))
 }

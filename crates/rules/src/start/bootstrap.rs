@@ -43,7 +43,7 @@ pub(super) fn is_empty(peer: &Peer) -> bool {
 /// - if Kubernetes creates the next Pod only once this one is ready.
 fn wait_for_all_servers(facts: &StartFacts<'_>) -> Option<Decision> {
     let peers = &facts.discovery.peers;
-    let has_tls_failure = (peers.iter()).any(|it| matches!(it.status, PeerStatus::TlsFailed(_)));
+    let has_tls_failure = facts.discovery.peer_with_tls_failure().is_some();
     if !facts.has_own_service
         || facts.marker != MarkerStatus::Unused
         || facts.may_lack_config
