@@ -19,6 +19,7 @@ use crate::lifecycle::wiring;
 use crate::settings::{Resolved, StartedAgent};
 use crate::volume::{DataDir, READ_LIMIT};
 use convene_kubernetes::pod;
+use convene_pod::ProbeKind;
 use convene_report::{Code, Failure, Reason, error_chain};
 use convene_rules::monitor::state::{
     ReadResponse, UNREADY_AFTER, log_stalled_failure, reads_refused_failure, stall_fails_readiness,
@@ -267,12 +268,8 @@ fn time_budget(pod: &Pod) -> Duration {
             ]
         })
         .flatten()
-        .filter_map(|probe| {
-            let command = probe.exec.as_ref()?.command.as_ref()?.join(" ");
-            command
-                .contains("check ready")
-                .then_some(probe.timeout_seconds?)
-        })
+        .filter(|probe| probe.exec.is_some() && ProbeKind::of(Some(probe)) == ProbeKind::Ready)
+        .filter_map(|probe| probe.timeout_seconds)
         .min();
     let seconds = shortest_timeout
         .and_then(|seconds| u64::try_from(seconds).ok())
@@ -296,6 +293,11 @@ mod tests {
             (check_ready(5), Value::Null, 4),
             (check_ready(30), Value::Null, 29),
             (check_ready(30), check_ready(10), 9),
+            (
+                probe("convene check --data-dir=/data ready", 30),
+                Value::Null,
+                29,
+            ),
             (check_ready(30), probe("convene check live", 5), 29),
             (probe("./ready.sh", 30), Value::Null, 4),
             (

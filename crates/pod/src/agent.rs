@@ -8,6 +8,7 @@ pub use convene::{Convene, Setting};
 use crate::command::{CommandLine, arguments, joined_command};
 use crate::environment::Environment;
 use crate::image::Image;
+use crate::probes::ProbeKind;
 use crate::volumes::mounts;
 use convene_consul::config::command::Flag;
 use convene_consul::config::entrypoint::{self, ENTRYPOINT, EnvValue, is_entrypoint};
@@ -140,6 +141,11 @@ impl<'a> Agent<'a> {
     pub fn pre_stop(&self) -> CommandLine {
         let lifecycle = self.container.lifecycle.as_ref();
         CommandLine::of_exec(lifecycle.and_then(|it| it.pre_stop.as_ref()?.exec.as_ref()))
+    }
+
+    /// Returns what the readiness probe tests.
+    pub fn readiness(&self) -> ProbeKind {
+        ProbeKind::of(self.container.readiness_probe.as_ref())
     }
 
     /// Returns the value of an environment variable. An unknown value starts with `$`.

@@ -12,10 +12,7 @@ mod problem;
 pub use dns::{discovers_by_api, may_wait_for_dns};
 pub use host_path::shared_host_path;
 pub use init::{bootstrap_forced, config_not_loaded, hides_config_from_init, init_mismatch};
-pub use probes::{
-    checks_voter, convene_probe_port, liveness_probe, may_be_convenes_readiness, needs_leader,
-    probe_port,
-};
+pub use probes::{convene_probe_port, liveness_probe, probe_port};
 pub use problem::Problem;
 
 use crate::agent::{Agent, Form};
@@ -39,7 +36,7 @@ const SAVE_SNAPSHOT: &str = "save a snapshot before you apply any change or rest
 /// A restore undoes later writes, and three servers normally copy the data from each other.
 const RESTORE_SNAPSHOT: &str =
     "Restore the snapshot afterwards only with fewer than three servers, or if data is missing";
-const ADD_VOLUMES_GUIDE: &str = "docs/statefulset.md#add-volumes";
+const ADD_VOLUMES_GUIDE: &str = "docs/storage.md#add-volumes";
 
 /// A mistake in a manifest.
 #[derive(Debug)]
@@ -304,7 +301,7 @@ pub fn headless_service(
     discovery: &DiscoveryService,
     service: &Service,
 ) -> Option<Mistake> {
-    if publishes_not_ready(service) || !needs_leader(&agent.container.readiness_probe) {
+    if publishes_not_ready(service) || !agent.readiness().needs_leader() {
         return None;
     }
     let name = &discovery.name;

@@ -76,6 +76,14 @@ impl CommandLine {
         self.convene_path(subcommand).is_some()
     }
 
+    /// Whether one of the commands is `convene check` with this name, before or after any flags.
+    pub(crate) fn runs_check(&self, name: &str) -> bool {
+        self.commands()
+            .filter(|command| command.convene_path("check").is_some())
+            .flat_map(Command::active_words)
+            .any(|word| word == name)
+    }
+
     /// Whether this preStop hook calls `convene leave`, or runs a script file that may.
     pub fn may_call_leave(&self) -> bool {
         self.calls_convene("leave") || self.script_file().is_some()

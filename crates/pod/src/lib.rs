@@ -28,6 +28,7 @@ pub use agent::{
 pub use command::{CommandLine, arguments, is_wrapped_in_convene, joined_command};
 pub use data::{DataVolumes, MountedVolume, data_container, pvc_for_directory};
 pub use image::Image;
+pub use probes::ProbeKind;
 
 #[cfg(test)]
 mod tests;

@@ -335,7 +335,7 @@ pub fn set_liveness_command(view: &mut View, command: &[&str]) {
     view.edit_container(|it| {
         merge(
             it.liveness_probe.as_mut().unwrap(),
-            &json!({"exec": {"command": command}}),
+            &json!({"exec": {"command": command}, "httpGet": null}),
         )
     });
 }

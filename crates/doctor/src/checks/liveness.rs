@@ -4,7 +4,7 @@ use super::check::Finding;
 use super::commands;
 use crate::cluster::View;
 use convene_consul::log::LogPattern;
-use convene_pod::checks::needs_leader;
+use convene_pod::ProbeKind;
 use convene_report::{Advice, advice};
 use k8s_openapi::jiff::SignedDuration;
 use serde_json::json;
@@ -16,10 +16,10 @@ const PROBE_FAILURE_WINDOW: SignedDuration = SignedDuration::from_mins(6);
 const DEFAULT_FAILURE_THRESHOLD: i32 = 3;
 
 pub fn probe_kills_servers(view: &View) -> Option<Finding> {
+    let liveness = view.objects.container().liveness_probe.as_ref()?;
     // A probe that needs a leader fails during every outage, so its failure is a symptom. It counts
     // as the cause only if ACLs deny the probe.
-    let needs_leader = needs_leader(&view.objects.container().liveness_probe);
-    let liveness = view.objects.container().liveness_probe.as_ref()?;
+    let needs_leader = ProbeKind::of(Some(liveness)).needs_leader();
     let threshold = liveness
         .failure_threshold
         .unwrap_or(DEFAULT_FAILURE_THRESHOLD);

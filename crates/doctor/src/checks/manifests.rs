@@ -6,7 +6,7 @@ use super::commands::{self, UPDATE_MANIFEST_HINT};
 use super::setup::{is_plain, required_dns_service};
 use crate::cluster::View;
 use convene_pod::budget::{only_stateful_pods, selects_pod};
-use convene_pod::checks::{self, needs_leader};
+use convene_pod::checks;
 use convene_pod::{Form, Setting};
 use convene_report::{Advice, advice};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -73,7 +73,7 @@ pub fn ordered_start(view: &View) -> Option<Finding> {
     let is_parallel =
         view.objects.stateful_set().pod_management_policy.as_deref() == Some("Parallel");
     if is_parallel
-        || !needs_leader(&view.objects.container().readiness_probe)
+        || !view.objects.agent().readiness().needs_leader()
         || !has_multiple_servers(view)
     {
         return None;
@@ -126,7 +126,7 @@ pub fn readiness_probe(view: &View) -> Option<Finding> {
 /// previously restarted server is a voter again. A cluster marker shows that convene has its
 /// Role. If it is unknown whether the marker exists, assume that it does.
 fn is_rollout_safe(view: &View) -> bool {
-    checks::checks_voter(&view.objects.container().readiness_probe)
+    view.objects.agent().readiness().checks_voter()
         || view.has_marker != Some(false) && !is_plain(view)
 }
 

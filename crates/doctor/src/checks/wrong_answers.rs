@@ -7,7 +7,6 @@ use super::commands;
 use super::manifests::cluster_size;
 use super::setup::{env_from_variable_names, per_pod_service};
 use crate::cluster::{Server, View};
-use convene_pod::checks::may_be_convenes_readiness;
 use convene_pod::discovery::cluster_ips;
 use convene_pod::read_limit::{Obstacle, READ_LIMIT_VAR, is_declined, keeps_vote};
 use convene_pod::{Form, Setting, probes};
@@ -21,7 +20,7 @@ const MOVE_TO_POST_RENDERER: &str = "keep the per-Pod Services, because deleting
 /// Finds a readiness probe that lets a Service route to a server that has not caught up.
 pub fn early_readiness(view: &View) -> Option<Finding> {
     let agent = view.objects.agent();
-    if !is_at_risk(view) || may_be_convenes_readiness(&agent.container.readiness_probe) {
+    if !is_at_risk(view) || agent.readiness().may_be_ready() {
         return None;
     }
     if view.objects.is_hashicorps_chart() {

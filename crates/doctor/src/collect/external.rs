@@ -8,9 +8,8 @@ use crate::cluster::{ExternalServer, Server, View, Voter};
 use crate::kubectl::Kubectl;
 use convene_kubernetes::pod::{addresses, has_terminated};
 use convene_kubernetes::{Error, Kube};
-use convene_pod::checks::needs_leader;
 use convene_pod::discovery::{addresses_of_service, service_selects};
-use convene_pod::{Agent, Form, Role, running_containers, runs_consul};
+use convene_pod::{Agent, Form, ProbeKind, Role, running_containers, runs_consul};
 use futures_util::future::join_all;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec, Service};
@@ -134,13 +133,12 @@ async fn query(
 /// Whether the readiness probe is one of convene's that need a leader. A user's script that only
 /// mentions the leader may pass without one.
 fn has_convene_probe(agent: &Agent) -> bool {
-    let probe = &agent.container.readiness_probe;
-    let command = probe
-        .as_ref()
-        .and_then(|probe| probe.exec.as_ref()?.command.as_ref());
-    let is_convenes = match command {
-        Some(command) => command.join(" ").contains("convene check "),
-        None => agent.form == Form::Run,
-    };
-    is_convenes && needs_leader(probe)
+    // Only `convene run` serves HTTP probes.
+    let can_reach_convene = agent.form == Form::Run
+        || agent
+            .container
+            .readiness_probe
+            .iter()
+            .any(|it| it.exec.is_some());
+    can_reach_convene && matches!(agent.readiness(), ProbeKind::Ready | ProbeKind::Joined)
 }

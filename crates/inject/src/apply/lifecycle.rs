@@ -5,7 +5,7 @@ use super::liveness;
 use crate::plan::Plan;
 use crate::read::placement::PROBE_PORT_VAR;
 use crate::values::{add_if_missing, command_line, items_mut, object_at, remove};
-use convene_pod::{Form, probes};
+use convene_pod::{Form, ProbeKind, probes};
 use serde_json::{Map, Value, json};
 
 /// `convene doctor` and Prometheus look the port up by this name.
@@ -43,7 +43,7 @@ pub(super) fn configure(plan: &Plan, container: &mut Value) {
 fn use_exec_probes(container: &mut Value, form: Form, binary: &str) {
     // Replace any other readiness probe, because `check ready` also releases the restart lock.
     let readiness = command_line(&container["readinessProbe"]["exec"]);
-    if !readiness.calls_convene("check") || !readiness.has_word("ready") {
+    if ProbeKind::of_command(&readiness) != ProbeKind::Ready {
         container["readinessProbe"] = probes::exec_readiness(binary);
     }
     // In the init form, keep the liveness probe: it starts only after `convene init` has
