@@ -153,7 +153,7 @@ impl ObjectBuilder<'_> {
         if object["kind"] != "Service" {
             add_missing_labels(&mut object, &self.selector["matchLabels"]);
         }
-        set_pruning_policy(&mut object);
+        protect_from_pruning(&mut object);
         if let Some(namespace) = self.namespace {
             object["metadata"]["namespace"] = namespace.clone();
         }
@@ -171,20 +171,14 @@ fn add_missing_labels(object: &mut Value, wanted: &Value) {
 }
 
 /// Keeps Helm, Argo CD and Flux from deleting a generated object when convene is reverted, if the
-/// servers need it until the last one has been replaced.
-fn set_pruning_policy(object: &mut Value) {
+/// servers need it until the last one has been replaced. The user's own choices are kept.
+fn protect_from_pruning(object: &mut Value) {
     let Some(stateful_set) = object["metadata"]["labels"][LABEL].as_str() else {
         return;
     };
-    if name(object) == failover_name(stateful_set) {
-        allow_pruning(object);
-    } else if object["kind"] != "PodDisruptionBudget" {
-        protect_from_pruning(object);
+    if name(object) == failover_name(stateful_set) || object["kind"] == "PodDisruptionBudget" {
+        return;
     }
-}
-
-/// Adds the annotations against pruning. The user's own choices are kept.
-fn protect_from_pruning(object: &mut Value) {
     let annotations = object_at(object, &["metadata", "annotations"]);
     for (key, value) in KEEP_ANNOTATIONS {
         if annotations[key].is_null() {
@@ -199,31 +193,13 @@ fn protect_from_pruning(object: &mut Value) {
     }
 }
 
-/// Removes what [`protect_from_pruning`] adds. Earlier versions protected every generated Role.
-fn allow_pruning(object: &mut Value) {
-    let Some(Value::Object(annotations)) = object["metadata"].get_mut("annotations") else {
-        return;
-    };
-    if let Some(Value::String(options)) = annotations.get_mut(ARGO_OPTIONS) {
-        *options = Vec::from_iter(options.split(',').filter(|it| *it != ARGO_KEEP)).join(",");
-    }
-    for (key, value) in KEEP_ANNOTATIONS.into_iter().chain([(ARGO_OPTIONS, "")]) {
-        if annotations.get(key).is_some_and(|it| it == value) {
-            annotations.shift_remove(key);
-        }
-    }
-    if annotations.is_empty() {
-        remove(&mut object["metadata"], "annotations");
-    }
-}
-
 /// Updates an object that an earlier run generated. Returns whether it changed.
 pub fn update_generated(object: &mut Value, wanted: &Value) -> bool {
     let before = object.clone();
     if is_generated(object) {
         add_missing_labels(object, &wanted["metadata"]["labels"]);
     }
-    set_pruning_policy(object);
+    protect_from_pruning(object);
     // Leave a load balancer alone, since any added ports would be exposed outside the cluster.
     if object["spec"]["type"] == "LoadBalancer" {
         return before != *object;
@@ -231,11 +207,8 @@ pub fn update_generated(object: &mut Value, wanted: &Value) -> bool {
     for part in ["roleRef", "subjects"] {
         set_unless_superset(object, part, &wanted[part]);
     }
-    // An earlier version of convene emitted `rules: null` on objects other than Roles.
-    if wanted["rules"].is_null() {
-        remove(object, "rules");
-    } else {
-        object["rules"] = wanted["rules"].clone();
+    if let Some(rules) = wanted.get("rules") {
+        object["rules"] = rules.clone();
     }
     if let Some(selector) = wanted["spec"].get("selector") {
         object_at(object, &["spec"])["selector"] = selector.clone();

@@ -41,8 +41,8 @@ impl FastFailover {
         })
     }
 
-    /// `kubectl apply` does not delete the objects, and no tool prunes those of an earlier version.
-    /// They may exist even if the input lacks them, as it does for a post-renderer.
+    /// `kubectl apply` does not delete the objects. They may exist even if the input lacks them, as
+    /// it does for a post-renderer.
     pub(super) fn step(self, servers: &Servers) -> Option<Step> {
         (self == Self::Revoked).then(|| {
             let set = name(servers.set);

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// The output of an earlier version, which had no protection from pruning.
+/// The output of the last release.
 const EARLIER_OUTPUT: &str = include_str!("earlier-output.yaml");
 const ARGO_OPTIONS: &str = "argocd.argoproj.io/sync-options";
 
@@ -25,6 +25,7 @@ fn objects_that_the_servers_need_outlive_a_revert() {
         }
     }
     for (given, expected) in [
+        ("", "Prune=false"),
         ("Validate=false", "Validate=false,Prune=false"),
         ("Prune=confirm", "Prune=confirm"),
     ] {
@@ -37,13 +38,9 @@ fn objects_that_the_servers_need_outlive_a_revert() {
 
 #[test]
 fn injecting_an_earlier_output_changes_nothing() {
-    let mut stored = find(&parse(EARLIER_OUTPUT), "StatefulSet", "consul").clone();
-    // The API server has already filled in this alias.
-    let pod = &mut stored["spec"]["template"]["spec"];
-    pod["serviceAccount"] = pod["serviceAccountName"].clone();
     assert_eq!(
         *find(&objects(EARLIER_OUTPUT), "StatefulSet", "consul"),
-        stored
+        *find(&parse(EARLIER_OUTPUT), "StatefulSet", "consul")
     );
 }
 

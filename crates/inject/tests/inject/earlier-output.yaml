@@ -1,10 +1,15 @@
-# Printed by an earlier version of convene inject, without four of its Services. Do not regenerate.
+# Printed by convene inject at commit d137ffe6. Do not regenerate it with a later version.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: consul-convene
   labels:
     convene.dev/stateful-set: consul
+    app: consul
+  annotations:
+    helm.sh/resource-policy: keep
+    kustomize.toolkit.fluxcd.io/prune: disabled
+    argocd.argoproj.io/sync-options: Prune=false
 automountServiceAccountToken: false
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -13,6 +18,11 @@ metadata:
   name: consul-convene
   labels:
     convene.dev/stateful-set: consul
+    app: consul
+  annotations:
+    helm.sh/resource-policy: keep
+    kustomize.toolkit.fluxcd.io/prune: disabled
+    argocd.argoproj.io/sync-options: Prune=false
 rules:
 - apiGroups:
   - ""
@@ -114,6 +124,11 @@ metadata:
   name: consul-convene
   labels:
     convene.dev/stateful-set: consul
+    app: consul
+  annotations:
+    helm.sh/resource-policy: keep
+    kustomize.toolkit.fluxcd.io/prune: disabled
+    argocd.argoproj.io/sync-options: Prune=false
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -128,11 +143,172 @@ metadata:
   name: consul-0
   labels:
     convene.dev/stateful-set: consul
+  annotations:
+    helm.sh/resource-policy: keep
+    kustomize.toolkit.fluxcd.io/prune: disabled
+    argocd.argoproj.io/sync-options: Prune=false
 spec:
   ipFamilyPolicy: PreferDualStack
   publishNotReadyAddresses: true
   selector:
+    app: consul
     statefulset.kubernetes.io/pod-name: consul-0
+    convene.dev/reachable: "true"
+  ports:
+  - name: server
+    port: 8300
+  - name: serf-lan
+    port: 8301
+  - name: serf-lan-udp
+    port: 8301
+    protocol: UDP
+  - name: serf-wan
+    port: 8302
+  - name: serf-wan-udp
+    port: 8302
+    protocol: UDP
+  - name: http
+    port: 8500
+  - name: https
+    port: 8501
+  - name: grpc
+    port: 8502
+  - name: grpc-tls
+    port: 8503
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: consul-1
+  labels:
+    convene.dev/stateful-set: consul
+  annotations:
+    helm.sh/resource-policy: keep
+    kustomize.toolkit.fluxcd.io/prune: disabled
+    argocd.argoproj.io/sync-options: Prune=false
+spec:
+  ipFamilyPolicy: PreferDualStack
+  publishNotReadyAddresses: true
+  selector:
+    app: consul
+    statefulset.kubernetes.io/pod-name: consul-1
+    convene.dev/reachable: "true"
+  ports:
+  - name: server
+    port: 8300
+  - name: serf-lan
+    port: 8301
+  - name: serf-lan-udp
+    port: 8301
+    protocol: UDP
+  - name: serf-wan
+    port: 8302
+  - name: serf-wan-udp
+    port: 8302
+    protocol: UDP
+  - name: http
+    port: 8500
+  - name: https
+    port: 8501
+  - name: grpc
+    port: 8502
+  - name: grpc-tls
+    port: 8503
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: consul-2
+  labels:
+    convene.dev/stateful-set: consul
+  annotations:
+    helm.sh/resource-policy: keep
+    kustomize.toolkit.fluxcd.io/prune: disabled
+    argocd.argoproj.io/sync-options: Prune=false
+spec:
+  ipFamilyPolicy: PreferDualStack
+  publishNotReadyAddresses: true
+  selector:
+    app: consul
+    statefulset.kubernetes.io/pod-name: consul-2
+    convene.dev/reachable: "true"
+  ports:
+  - name: server
+    port: 8300
+  - name: serf-lan
+    port: 8301
+  - name: serf-lan-udp
+    port: 8301
+    protocol: UDP
+  - name: serf-wan
+    port: 8302
+  - name: serf-wan-udp
+    port: 8302
+    protocol: UDP
+  - name: http
+    port: 8500
+  - name: https
+    port: 8501
+  - name: grpc
+    port: 8502
+  - name: grpc-tls
+    port: 8503
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: consul-3
+  labels:
+    convene.dev/stateful-set: consul
+  annotations:
+    helm.sh/resource-policy: keep
+    kustomize.toolkit.fluxcd.io/prune: disabled
+    argocd.argoproj.io/sync-options: Prune=false
+spec:
+  ipFamilyPolicy: PreferDualStack
+  publishNotReadyAddresses: true
+  selector:
+    app: consul
+    statefulset.kubernetes.io/pod-name: consul-3
+    convene.dev/reachable: "true"
+  ports:
+  - name: server
+    port: 8300
+  - name: serf-lan
+    port: 8301
+  - name: serf-lan-udp
+    port: 8301
+    protocol: UDP
+  - name: serf-wan
+    port: 8302
+  - name: serf-wan-udp
+    port: 8302
+    protocol: UDP
+  - name: http
+    port: 8500
+  - name: https
+    port: 8501
+  - name: grpc
+    port: 8502
+  - name: grpc-tls
+    port: 8503
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: consul-4
+  labels:
+    convene.dev/stateful-set: consul
+  annotations:
+    helm.sh/resource-policy: keep
+    kustomize.toolkit.fluxcd.io/prune: disabled
+    argocd.argoproj.io/sync-options: Prune=false
+spec:
+  ipFamilyPolicy: PreferDualStack
+  publishNotReadyAddresses: true
+  selector:
+    app: consul
+    statefulset.kubernetes.io/pod-name: consul-4
     convene.dev/reachable: "true"
   ports:
   - name: server
@@ -162,11 +338,15 @@ metadata:
   name: consul-convene
   labels:
     convene.dev/stateful-set: consul
+    app: consul
 spec:
   maxUnavailable: 1
   selector:
     matchLabels:
       app: consul
+    matchExpressions:
+    - key: statefulset.kubernetes.io/pod-name
+      operator: Exists
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -197,6 +377,7 @@ spec:
           httpGet:
             path: /live
             port: 8510
+            scheme: HTTP
           periodSeconds: 10
           timeoutSeconds: 5
           failureThreshold: 6
@@ -207,46 +388,50 @@ spec:
           mountPath: /convene
           readOnly: true
         command:
-        - /convene/convene
-        - run
-        - --
+          - /convene/convene
+          - run
+          - --
         env:
-        - name: CONVENE_PROBE_PORT
-          value: "8510"
-        - name: CONVENE_GRACE_PERIOD
-          value: 120s
+          - name: CONVENE_PROBE_PORT
+            value: "8510"
+          - name: CONVENE_GRACE_PERIOD
+            value: 120s
+          - name: CONVENE_REFUSE_READS_UNTIL_READY
+            value: "true"
         ports:
-        - name: convene
-          containerPort: 8510
+          - name: convene
+            containerPort: 8510
         terminationMessagePolicy: FallbackToLogsOnError
         readinessProbe:
           httpGet:
             path: /serving
             port: 8510
+            scheme: HTTP
           periodSeconds: 1
           timeoutSeconds: 30
           failureThreshold: 2
       serviceAccountName: consul-convene
+      serviceAccount: consul-convene
       automountServiceAccountToken: true
       terminationGracePeriodSeconds: 120
       initContainers:
-      - name: convene
-        image: registry.example/convene:0.1.0
-        args:
-        - install
-        - /shared
-        securityContext:
-          allowPrivilegeEscalation: false
-          readOnlyRootFilesystem: true
-          capabilities:
-            drop:
-            - ALL
-        volumeMounts:
         - name: convene
-          mountPath: /shared
+          image: registry.example/convene:0.1.0
+          args:
+          - install
+          - /shared
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop:
+              - ALL
+          volumeMounts:
+          - name: convene
+            mountPath: /shared
       volumes:
-      - name: convene
-        emptyDir: {}
+        - name: convene
+          emptyDir: {}
   volumeClaimTemplates:
   - metadata:
       name: data

@@ -67,36 +67,6 @@ fn later_run_keeps_the_permission_and_updates_the_pod_names() {
 }
 
 #[test]
-fn later_run_removes_only_the_annotations_against_pruning() {
-    const ARGO: &str = "argocd.argoproj.io/sync-options";
-    let current = parse(&run(&plain().to_string(), Some(true)).manifest);
-    let protected = &find(&current, "Role", "consul-convene")["metadata"]["annotations"];
-    for (users, expected) in [
-        (json!({}), json!(null)),
-        (
-            json!({"team": "a", ARGO: "Validate=false,Prune=false"}),
-            json!({"team": "a", ARGO: "Validate=false"}),
-        ),
-    ] {
-        let mut earlier = current.clone();
-        for object in earlier
-            .iter_mut()
-            .filter(|it| it["metadata"]["name"] == NAME)
-        {
-            object["metadata"]["annotations"] = protected.clone();
-            merge(&mut object["metadata"]["annotations"], &users);
-        }
-        let updated = objects(&as_yaml(&as_list(&earlier)));
-        for kind in ["Role", "RoleBinding"] {
-            assert_eq!(
-                find(&updated, kind, NAME)["metadata"]["annotations"],
-                expected
-            );
-        }
-    }
-}
-
-#[test]
 fn false_removes_both_objects_from_every_format() {
     let mut second = plain();
     second["metadata"]["name"] = json!("other");

@@ -242,20 +242,6 @@ fn liveness_probe_is_never_added_or_tightened() {
 }
 
 #[test]
-fn null_rules_from_an_earlier_version_are_removed() {
-    let manifest = plain();
-    let expected = objects(&manifest.to_string());
-    let mut earlier = expected.clone();
-    for object in &mut earlier {
-        if object["kind"] == "ServiceAccount" || object["kind"] == "RoleBinding" {
-            object["rules"] = Value::Null;
-        }
-    }
-    let earlier = json!({"apiVersion": "v1", "kind": "List", "items": earlier});
-    assert_eq!(objects(&earlier.to_string()), expected);
-}
-
-#[test]
 fn manifests_that_need_manual_edits_are_refused() {
     for (container, reason) in [
         (
@@ -708,7 +694,7 @@ fn role_is_restricted_to_the_servers_pvcs() {
             .map(|rule| rule["resourceNames"].clone());
         assert_eq!(expected_text, claims);
     }
-    // Earlier versions wrote an empty list.
+    // A rule with an empty list, which would match every PVC, is removed.
     let mut set = plain();
     merge(&mut set, &json!({"spec": {"volumeClaimTemplates": null}}));
     let right = inject(&set.to_string()).manifest;
@@ -810,7 +796,7 @@ fn beta_stateful_set_is_converted_to_apps_v1() {
     let expected = old["spec"]["selector"].take();
     old["apiVersion"] = json!("apps/v1beta1");
     old["spec"].as_object_mut().unwrap().remove("selector");
-    // An earlier version of convene added this label, but no selector.
+    // convene changes this label, so it must stay out of the selector.
     old["spec"]["template"]["metadata"]["labels"]["convene.dev/reachable"] = json!("true");
     let set = injected(&old);
     assert_eq!(set["apiVersion"], "apps/v1");
