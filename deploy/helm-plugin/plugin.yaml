@@ -1,5 +1,5 @@
 # Makes `convene inject` a post-renderer for Helm 4, which accepts only plugins. The convene CLI must
-# be on your PATH. See docs/statefulset.md#helm.
+# be on your PATH. See docs/reference/inject.md#helm.
 #     helm plugin install deploy/helm-plugin
 apiVersion: v1
 type: postrenderer/v1

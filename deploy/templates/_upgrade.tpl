@@ -134,7 +134,7 @@ succeed.
       (printf "    %s patch $claim --patch='{\"spec\":{\"resources\":{\"requests\":{\"storage\":%q}}}}'" $kubectl $wanted.size)
       "  done"
       (printf "  %s delete statefulset consul-server --cascade=orphan\n" $kubectl)
-      "If a volume cannot be expanded, or has the wrong StorageClass, replace it afterwards: see docs/operate.md#larger-disks."
+      "If a volume cannot be expanded, or has the wrong StorageClass, replace it afterwards: see docs/storage.md#grow-the-disks."
     -}}
     {{- $lines | join "\n" | fail -}}
   {{- end -}}

@@ -22,7 +22,7 @@ fn chunked_entry_in_the_saved_log_blocks_a_rescue_without_a_token() {
         server.kill();
         fs::rename(server.data.join("raft"), cluster.path("consul-0/raft")).unwrap();
         let stdout = cluster.rescue(&["--yes", "--lose-writes"], 78);
-        assert!(stdout.contains("CONSUL_HTTP_TOKEN") && stdout.contains("#an-election-instead"));
+        assert!(stdout.contains("CONSUL_HTTP_TOKEN") && stdout.contains("#recover-by-election"));
         assert!(
             cluster
                 .read("calls")

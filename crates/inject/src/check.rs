@@ -39,7 +39,7 @@ pub fn check(set: &Value, manifest: &[Value], options: &Options) -> Result<Check
         return Err(servers.rejection(
             Reason::CommandUnclear,
             "the changed command would not start the agent through convene: add convene manually: \
-             docs/statefulset.md#wire-it-by-hand",
+             docs/reference/inject.md#wire-it-by-hand",
         ));
     }
     if servers.generates_init_container() {

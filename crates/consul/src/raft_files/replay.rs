@@ -17,7 +17,7 @@ pub const DAMAGED_LOG_PROBLEM: &str = "has a damaged Raft log, so convene cannot
     drops entries or crashes when it applies peers.json";
 /// The advice to print when `peers.json` recovery is not possible.
 pub const ELECTION_ADVICE: &str = "An election needs no peers.json, and keeps all data: \
-    docs/recovery.md#an-election-instead";
+    docs/recovery.md#recover-by-election";
 
 /// The type byte of a command that registers a node, check or service.
 const REGISTER: u8 = 0;

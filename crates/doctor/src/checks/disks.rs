@@ -188,7 +188,7 @@ fn disk_space_fix(view: &View, server: &Server) -> Advice {
     let expand_command = commands::patch_live(view, &format!("pvc {}", claim.name_any()), &change);
     advice![
         backup_commands,
-        "then expand the PVCs: docs/operate.md#larger-disks",
+        "then expand the PVCs: docs/storage.md#grow-the-disks",
         expand_command
     ]
 }

@@ -78,7 +78,7 @@ fn sidecar(view: &View) -> Option<Finding> {
     };
     let fix = advice![
         opt_out,
-        "or, if the servers must stay in the mesh, exclude these ports: docs/install.md#istio"
+        "or, if the servers must stay in the mesh, exclude these ports: docs/platforms.md#istio"
     ];
     Some(Finding::for_stateful_set(
         view,

@@ -45,7 +45,7 @@ fn list_permission_note(servers: &Servers) -> Option<String> {
 fn namesake_note(servers: &Servers) -> Option<String> {
     Some(format!(
         "the Role may `get` all StatefulSets in the namespace. To restrict it to this one, add the \
-         {} {} to the input: docs/statefulset.md#kustomize",
+         {} {} to the input: docs/reference/inject.md#kustomize",
         generated_namesake(servers)?,
         name(servers.set)
     ))
@@ -84,7 +84,7 @@ fn fixed_address_note(servers: &Servers) -> Option<String> {
     (servers.agent.config.number("bootstrap_expect") != Some(1)).then(|| {
         "by default, a server that advertises an address of your own leaves the cluster at every \
          restart, even if that address is stable. To keep its vote, see \
-         docs/statefulset.md#your-own-services"
+         docs/reference/inject.md#your-own-services"
             .to_owned()
     })
 }

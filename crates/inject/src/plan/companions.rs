@@ -81,7 +81,7 @@ pub(super) fn objects(
                 "the Service {} is named after a server's Pod, and `inject` does not take \
                  over your own per-Pod Services. Keep them, since the servers may advertise \
                  their addresses, and add convene manually: \
-                 docs/statefulset.md#wire-it-by-hand",
+                 docs/reference/inject.md#wire-it-by-hand",
                 name(service)
             ),
         )),

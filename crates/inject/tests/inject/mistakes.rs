@@ -285,7 +285,7 @@ fn volume_for_only_the_raft_log_is_reported() {
 fn servers_without_volumes_are_referred_to_the_guide() {
     let set = stateful_set(&json!({"args": ["agent", "-server"], "volumeMounts": []})).to_string();
     assert_eq!(checks(&set), ["DataNotPersistent"]);
-    assert!(warnings(&set)[0].contains("docs/statefulset.md#add-volumes"));
+    assert!(warnings(&set)[0].contains("docs/storage.md#add-volumes"));
 }
 
 #[test]

@@ -483,7 +483,7 @@ fn running_pod_without_the_templates_volume_is_named_and_never_deleted() {
         finding
             .fix
             .to_string()
-            .contains("docs/statefulset.md#add-volumes")
+            .contains("docs/storage.md#add-volumes")
     );
     for fix in [
         finding.fix.to_string(),
