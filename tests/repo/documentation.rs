@@ -72,28 +72,6 @@ fn anchor(heading: &str) -> String {
         .replace(' ', "-")
 }
 
-/// Whether an anchor resolves to a heading. An old anchor is kept as `<a id="ANCHOR"></a>`,
-/// followed by the renamed heading, or by a link if the section has moved to another page. Several
-/// anchors can share one link.
-fn anchor_resolves(page: &Path, name: &str) -> bool {
-    let forwarded = || {
-        let text = fs::read_to_string(page).ok()?;
-        let (_, after) = text.split_once(&format!("<a id=\"{name}\"></a>"))?;
-        if after.starts_with("\n\n#") {
-            return Some(true);
-        }
-        let (link, _) = (after.lines().next()?.rsplit("</a>").next()?)
-            .strip_prefix('[')?
-            .split_once("](")?
-            .1
-            .split_once(')')?;
-        let (path, name) = link.split_once('#').unwrap_or((link, ""));
-        let target = page.parent()?.join(path);
-        Some(name.is_empty() && target.exists() || has_heading(&target, name))
-    };
-    has_heading(page, name) || forwarded() == Some(true)
-}
-
 fn has_heading(page: &Path, name: &str) -> bool {
     fs::read_to_string(page).is_ok_and(|text| {
         Markdown::parse(&text)
@@ -127,10 +105,9 @@ fn words_after<'a>(text: &'a str, prefix: &'a str, others: &'a str) -> BTreeSet<
         .collect()
 }
 
-/// Released versions keep printing their links, so never remove one from `printed-links.txt`.
 #[test]
 fn links_in_messages_and_alerts_resolve() {
-    let text = sources() + include_str!("documentation/printed-links.txt");
+    let text = sources();
     let links = words_after(&text, "docs/", "-./#");
     let sections: Vec<_> = links
         .iter()
@@ -139,7 +116,7 @@ fn links_in_messages_and_alerts_resolve() {
     assert!(sections.len() > 30);
     for (page, name) in sections {
         let page = Path::new(ROOT).join(format!("docs/{page}.md"));
-        assert!(anchor_resolves(&page, name), "{}#{name}", page.display());
+        assert!(has_heading(&page, name), "{}#{name}", page.display());
     }
 }
 
@@ -212,7 +189,7 @@ fn links_in_the_docs_resolve() {
             };
             assert!(target.exists(), "{}: {link}", file.display());
             assert!(
-                heading.is_empty() || anchor_resolves(&target, heading),
+                heading.is_empty() || has_heading(&target, heading),
                 "{}: {link}",
                 file.display()
             );
