@@ -47,14 +47,21 @@ fn read(file: &Path) -> Result<String, Error> {
             MAX_EXPANDED_SIZE / 1_000_000
         )));
     }
-    let text = decode(bytes).ok_or_else(|| Error::other("the manifest is not valid UTF-8"))?;
+    // A byte order mark is removed, and can select UTF-16, which is what PowerShell writes.
+    let (text, encoding, has_errors) = encoding_rs::UTF_8.decode(&bytes);
+    if has_errors {
+        return Err(Error::other(format!(
+            "the manifest is not valid {}: save it as UTF-8",
+            encoding.name()
+        )));
+    }
     if text.trim().is_empty() {
         return Err(Error::other(
             "the manifest is empty. If you redirected the output to the input file, the shell \
              truncated it: write the output to another file",
         ));
     }
-    Ok(text)
+    Ok(text.into_owned())
 }
 
 fn open(file: &Path) -> Result<Box<dyn Read>, Error> {
@@ -67,23 +74,4 @@ fn open(file: &Path) -> Result<Box<dyn Read>, Error> {
         ));
     }
     Ok(Box::new(stdin()))
-}
-
-/// Decodes UTF-8, or UTF-16 with a byte order mark, which is what PowerShell writes.
-fn decode(bytes: Vec<u8>) -> Option<String> {
-    let decode_unit = match bytes.get(..2) {
-        Some([0xff, 0xfe]) => u16::from_le_bytes,
-        Some([0xfe, 0xff]) => u16::from_be_bytes,
-        _ => return String::from_utf8(bytes).ok(),
-    };
-    let (pairs, _) = bytes.as_chunks();
-    String::from_utf16(
-        &pairs
-            .iter()
-            .skip(1)
-            .copied()
-            .map(decode_unit)
-            .collect::<Vec<_>>(),
-    )
-    .ok()
 }

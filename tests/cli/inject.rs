@@ -47,10 +47,20 @@ fn run_inject(manifest: &[u8]) -> (i32, String) {
 #[test]
 fn command_prints_the_whole_manifest_or_nothing() {
     let manifest = manifest(&["agent", "-server"]);
-    // PowerShell writes UTF-16.
-    let utf16 = format!("\u{feff}{manifest}");
-    let utf16: Vec<u8> = utf16.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    assert_eq!(run_inject(&utf16), (0, injected(&manifest)));
+    let expected = (0, injected(&manifest));
+    // PowerShell writes UTF-16, or UTF-8 with a byte order mark.
+    let marked = format!("\u{feff}{manifest}");
+    assert_eq!(run_inject(marked.as_bytes()), expected);
+    for to_bytes in [u16::to_le_bytes, u16::to_be_bytes] {
+        let utf16: Vec<u8> = marked.encode_utf16().flat_map(to_bytes).collect();
+        assert_eq!(run_inject(&utf16), expected);
+        assert_eq!(
+            run_inject(&[&utf16[..], b"#"].concat()),
+            (64, String::new())
+        );
+    }
+    let latin1 = [b"# caf\xe9\n", manifest.as_bytes()].concat();
+    assert_eq!(run_inject(&latin1), (64, String::new()));
     let refused = manifest.replace(":1.22.6", ":1.8");
     assert_eq!(run_inject(refused.as_bytes()), (1, String::new()));
     // The shell truncates the input file if the output is redirected to it.

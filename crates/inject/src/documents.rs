@@ -7,13 +7,10 @@ use convene_report::Failure;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-const BYTE_ORDER_MARK: char = '\u{feff}';
-
 /// A manifest: YAML with one or more documents, or JSON.
 pub struct Manifest {
     documents: Vec<Document>,
     is_json: bool,
-    has_byte_order_mark: bool,
 }
 
 #[derive(Default)]
@@ -30,8 +27,6 @@ pub type Position = (usize, usize);
 
 impl Manifest {
     pub fn read(text: &str) -> Result<Self, Failure> {
-        let has_byte_order_mark = text.starts_with(BYTE_ORDER_MARK);
-        let text = text.trim_start_matches(BYTE_ORDER_MARK);
         // YAML also allows a lone CR as the line ending.
         if text.contains('\r') && !text.contains('\n') {
             return Self::read(&text.replace('\r', "\n"));
@@ -44,7 +39,6 @@ impl Manifest {
             return Ok(Self {
                 documents,
                 is_json: true,
-                has_byte_order_mark,
             });
         }
         let mut documents = Vec::new();
@@ -61,7 +55,6 @@ impl Manifest {
         Ok(Self {
             documents,
             is_json: false,
-            has_byte_order_mark,
         })
     }
 
@@ -168,9 +161,6 @@ impl Manifest {
         let input: String = self.documents.iter().map(|it| it.text.as_str()).collect();
         if uses_crlf(&input) {
             text = text.replace("\r\n", "\n").replace('\n', "\r\n");
-        }
-        if self.has_byte_order_mark {
-            text.insert(0, BYTE_ORDER_MARK);
         }
         Ok((text, dropped_comment_lines))
     }

@@ -95,16 +95,6 @@ fn only_the_comments_of_removed_fields_are_reported() {
 }
 
 #[test]
-fn byte_order_mark_stays_at_the_start() {
-    for manifest in [SERVERS.to_owned(), plain().to_string()] {
-        assert_eq!(
-            inject(&format!("\u{feff}{manifest}")).manifest,
-            format!("\u{feff}{}", inject(&manifest).manifest)
-        );
-    }
-}
-
-#[test]
 fn unusual_line_endings_are_understood() {
     let output = inject(&SERVERS.replace('\n', "\r")).manifest;
     assert_eq!(output, inject(SERVERS).manifest);

@@ -830,7 +830,7 @@ fn unmodified_documents_are_preserved_byte_for_byte() {
     for manifest in [
         sidecar.as_str(),
         "kind: StatefulSet\r\nmetadata: {name: db}\r\n---\r\n# nothing\r\n---\r\nkind: Deployment\r\n",
-        "\u{feff}kind: List\nitems: []\n...\n",
+        "kind: List\nitems: []\n...\n",
         "%YAML 1.1\n---\nkind: CronJob\n",
     ] {
         let output = inject(manifest);

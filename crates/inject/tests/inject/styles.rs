@@ -45,7 +45,7 @@ impl Writer {
     }
 
     fn stream(&mut self, objects: &[Value]) -> String {
-        let mut text = self.pick(&["", "# header\n", "\u{feff}"]).to_owned();
+        let mut text = self.pick(&["", "# header\n"]).to_owned();
         for object in objects {
             self.anchored.clear();
             text += self.pick(&["---\n", "--- # next\n", "\n---\n\n"]);
