@@ -2,7 +2,6 @@
 //! quotes and indentation of everything else stay.
 
 use crate::yaml::{Layout, parse};
-use convene_report::sort::sort_by_key;
 use serde_json::{Map, Value, json};
 use yaml_edit::{Mapping, Scalar, Sequence, YamlFile, YamlNode};
 
@@ -60,7 +59,9 @@ fn edit_document(text: &str, old: &Value, new: &Value, layout: Layout) -> Option
     };
     editor.edit_mapping(&root, old.as_object()?, new.as_object()?)?;
     let mut edited = file.to_string();
-    sort_by_key(&mut editor.strings, |(node, _)| node.byte_range().start);
+    editor
+        .strings
+        .sort_by_key(|(node, _)| node.byte_range().start);
     for (node, source) in editor.strings.iter().rev() {
         // A block scalar includes the blank lines after it, which other edits may have moved.
         let start = node.byte_range().start as usize;

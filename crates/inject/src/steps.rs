@@ -1,6 +1,5 @@
 //! The numbered steps with which the report ends.
 
-use convene_report::sort::sort_by_key;
 use convene_report::terminal::{heading, terminal_columns};
 use convene_report::{Advice, Layout};
 
@@ -24,7 +23,7 @@ pub fn list(mut steps: Vec<Step>) -> Option<String> {
     if steps.is_empty() {
         return None;
     }
-    sort_by_key(&mut steps, |(order, _)| *order);
+    steps.sort_by_key(|(order, _)| *order);
     let mut lines = vec![format!("\n{}", heading("Before you apply:"))];
     for (number, (_, advice)) in (1..).zip(steps) {
         lines.push(advice.render(Layout::Item(number), terminal_columns()));

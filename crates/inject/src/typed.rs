@@ -1,7 +1,6 @@
 //! Converts the objects around one StatefulSet into Kubernetes' types, for [`convene_pod`] to read.
 
 use crate::values::{items, may_share_namespace, name, references};
-use convene_kubernetes::parse;
 use convene_pod::{Agent, CommandLine, runs_consul, runs_other_agent};
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
 use k8s_openapi::api::core::v1::{ConfigMap, Service};
@@ -54,13 +53,12 @@ impl TypedObjects {
     /// hundreds of those.
     pub fn read(set: &Value, config_maps: &ConfigMaps) -> Self {
         let mut objects = Self {
-            spec: convert(&set["spec"], parse::stateful_set_spec),
+            spec: typed(&set["spec"]),
             config_maps: Vec::new(),
             services: Vec::new(),
         };
         if items(&set["spec"]["template"]["spec"]["containers"]).any(has_sign_of_consul) {
-            let used = config_maps.used_by(set);
-            objects.config_maps = used.map(|it| convert(it, parse::config_map)).collect();
+            objects.config_maps = config_maps.used_by(set).map(typed).collect();
         }
         objects
     }
@@ -69,7 +67,7 @@ impl TypedObjects {
     pub fn add_services(&mut self, set: &Value, manifest: &[Value]) {
         for object in manifest {
             if object["kind"] == "Service" && may_share_namespace(object, set) {
-                self.services.push(typed_service(object));
+                self.services.push(typed(object));
             }
         }
     }
@@ -108,18 +106,8 @@ fn has_sign_of_consul(container: &Value) -> bool {
 /// Converts a value, skipping the parts that do not fit the type. A manifest may still contain
 /// placeholders, such as `replicas: ${REPLICAS}`.
 pub fn typed<T: DeserializeOwned + Default>(value: &Value) -> T {
-    // Parse text as the Kubernetes client does. `from_value` would compile every type once more.
-    convert(value, |json| serde_json::from_str(json))
-}
-
-pub fn typed_service(object: &Value) -> Service {
-    convert(object, parse::service)
-}
-
-fn convert<T: Default>(value: &Value, parse: fn(&str) -> serde_json::Result<T>) -> T {
-    let parse = |value: &Value| parse(&value.to_string()).ok();
-    valid_part(value, &|value| parse(value).is_some())
-        .and_then(|value| parse(&value))
+    valid_part(value, &|part| T::deserialize(part).is_ok())
+        .and_then(|part| T::deserialize(&part).ok())
         .unwrap_or_default()
 }
 

@@ -10,7 +10,6 @@ use super::{
 use crate::cluster::slow::SETTLE_TIME;
 use crate::cluster::{View, WriteAvailability};
 use convene_report::Advice;
-use convene_report::sort::{sort_by, sort_by_key};
 
 macro_rules! checks {
     ($($reason:ident $severity:ident $relevance:ident [$($need:ident),*] $find:path, $description:literal $(, explained_by [$($cause:ident),+])? $(, resolved_by_inject = $is_resolved:literal)?;)+) => {
@@ -460,7 +459,7 @@ pub fn examine(view: &View) -> DoctorReport {
             "{settling_names} started or failed less than {seconds} s ago: run this again in {seconds} s"
         ));
     }
-    sort_by(&mut report.not_checked, Ord::cmp);
+    report.not_checked.sort();
     report.not_checked.dedup();
     let findings = &mut report.findings;
     // During an outage, drop non-urgent findings, which would be a distraction.
@@ -473,7 +472,7 @@ pub fn examine(view: &View) -> DoctorReport {
     // If no cluster has formed yet, move the generic symptoms to the end, because any other finding
     // is more likely to be the cause.
     if wiring::has_not_formed(view) {
-        sort_by_key(findings, |(check, _)| SYMPTOMS.contains(&check.problem));
+        findings.sort_by_key(|(check, _)| SYMPTOMS.contains(&check.problem));
     }
     // With two clusters, any restart can destroy data, and other fixes may restart servers. So keep
     // only the `TwoClusters` finding, which comes first because it is first in `CHECKS`.

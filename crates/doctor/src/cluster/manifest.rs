@@ -4,6 +4,7 @@ use convene_pod::volumes::claim_template_names;
 use convene_pod::{Image, agent_container, arguments};
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
 use k8s_openapi::api::core::v1::{Container, PodSpec};
+use serde::Deserialize;
 use serde_json::Value;
 
 /// The arguments that Consul's image uses if the manifest has none.
@@ -21,8 +22,7 @@ pub struct Manifest {
 
 impl Manifest {
     pub fn parse(json: Value) -> serde_json::Result<Self> {
-        // `from_value` would add a second parser for the whole type to the binary.
-        let spec: Option<StatefulSetSpec> = serde_json::from_str(&json.to_string())?;
+        let spec: Option<StatefulSetSpec> = Option::deserialize(&json)?;
         Ok(Self::derive(json, spec.unwrap_or_default()))
     }
 

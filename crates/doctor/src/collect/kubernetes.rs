@@ -12,7 +12,6 @@ use convene_kubernetes::ownership::{MarkerOwnership, is_restart_lock, released_c
 use convene_kubernetes::pod::{has_terminated, is_terminating};
 use convene_kubernetes::stateful_set::{lock_name, marker_name, ordinals};
 use convene_kubernetes::{Error, Kube};
-use convene_report::sort::sort_by_key;
 use futures_util::future::{OptionFuture, join_all, try_join_all};
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
 use k8s_openapi::api::coordination::v1::Lease;
@@ -236,9 +235,7 @@ pub async fn find_rescue_helpers(kube: &Kube, view: &mut View) -> Result<(), Err
 /// Returns the Events that match the field selector, oldest first.
 async fn events(kube: &Kube, fields: &str) -> Result<Vec<Event>, Error> {
     let mut events = kube.list::<Event>("", fields).await?;
-    sort_by_key(&mut events, |event| {
-        event.last_timestamp.as_ref().map(|time| time.0)
-    });
+    events.sort_by_key(|event| event.last_timestamp.as_ref().map(|time| time.0));
     for event in &mut events {
         event.message = event.message.as_deref().map(redact_kubelet_message);
     }

@@ -31,8 +31,7 @@ impl<'de> Deserialize<'de> for FetchedStatefulSet {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let json = Value::deserialize(deserializer)?;
         Ok(Self {
-            // `from_value` would add a second parser for the whole type to the binary.
-            object: serde_json::from_str(&json.to_string()).map_err(de::Error::custom)?,
+            object: StatefulSet::deserialize(&json).map_err(de::Error::custom)?,
             manifest: Manifest::parse(json.get("spec").cloned().unwrap_or_default())
                 .map_err(de::Error::custom)?,
         })

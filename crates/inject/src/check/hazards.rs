@@ -15,6 +15,7 @@ use convene_kubernetes::stateful_set::{lock_name, marker_name};
 use convene_pod::signals::sends_sigint;
 use convene_pod::{CommandLine, Image};
 use k8s_openapi::api::coordination::v1::Lease;
+use serde::Deserialize;
 
 /// Warns about an image that is too old, or whose version can change in any rollout.
 pub(super) fn image_warning(servers: &Servers) -> Option<String> {
@@ -130,7 +131,7 @@ pub(super) fn marker_collision_warning(servers: &Servers) -> Option<String> {
 
 pub(super) fn lock_collision_warning(servers: &Servers) -> Option<String> {
     let lock = lock_name(name(servers.set));
-    let lease: Lease = serde_json::from_str(&servers.sibling("Lease", &lock)?.to_string()).ok()?;
+    let lease = Lease::deserialize(servers.sibling("Lease", &lock)?).ok()?;
     (!is_restart_lock(&lease, name(servers.set))).then(|| lock_collision(&lock).to_string())
 }
 

@@ -11,7 +11,6 @@ use crate::values::{is_same_object, is_superset, name};
 use convene_kubernetes::pod::{POD_NAME_LABEL, REACHABLE};
 use convene_pod::DataVolumes;
 use convene_pod::discovery::pod_labels;
-use convene_report::sort::sort_by_key;
 use convene_report::{Failure, Reason};
 use serde_json::{Value, json};
 
@@ -120,7 +119,7 @@ fn claims(servers: &Servers, pods: &[String]) -> Vec<String> {
     let mut volumes = DataVolumes::of(&servers.agent, &servers.objects.spec).claims;
     // List them in the order of the claim templates, so that a rerun doesn't change the Role.
     let templates = servers.claim_templates();
-    sort_by_key(&mut volumes, |claim| {
+    volumes.sort_by_key(|claim| {
         let index = templates.iter().position(|it| *it == claim.mount.name);
         index.unwrap_or(usize::MAX)
     });

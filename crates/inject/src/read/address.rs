@@ -1,7 +1,7 @@
 //! Reads the address that the servers advertise, and finds the user's Service behind it.
 
 use super::Servers;
-use crate::typed::typed_service;
+use crate::typed::typed;
 use crate::values::may_share_namespace;
 use convene_pod::Agent;
 use convene_pod::discovery::cluster_ips;
@@ -35,7 +35,7 @@ pub fn advertised_service<'a>(servers: &Servers<'a>) -> Option<&'a Value> {
         let labels = &object["spec"]["selector"];
         object["kind"] == "Service"
             && may_share_namespace(object, servers.set)
-            && cluster_ips(&typed_service(object)).contains(&ip)
+            && cluster_ips(&typed(object)).contains(&ip)
             && labels.as_object().is_some_and(|labels| !labels.is_empty())
             && servers.has_pod_matching(&json!({ "matchLabels": labels }))
     })

@@ -2,7 +2,6 @@
 
 use super::{kubectl, kubectl_line, patch, quoted_json};
 use crate::cluster::{Server, View, WriteAvailability};
-use convene_report::sort::sort_by_key;
 use convene_report::{Advice, advice, to_private_file};
 use serde_json::{Value, json};
 
@@ -63,7 +62,7 @@ pub fn delete_pods(view: &View, servers: &[&Server]) -> Advice {
     }
     let mut names: Vec<_> = servers.iter().map(|server| server.name.as_str()).collect();
     let leader = view.leader().map(|leader| leader.name.as_str());
-    sort_by_key(&mut names, |name| Some(*name) == leader);
+    names.sort_by_key(|name| Some(*name) == leader);
     advice![
         format!(
             "one at a time, waiting until the previous one is a voter again: {}",
