@@ -109,8 +109,7 @@ pub enum Action {
 }
 
 /// The kinds of action that a rescue records in an annotation on the StatefulSet, so that a later
-/// run can resume. Do not change or add a stored name: earlier versions of convene reject names
-/// that they do not know.
+/// run can resume. Do not change a stored name: that run may use another version of convene.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Milestone {
     /// Merging a split cluster.

@@ -460,9 +460,9 @@ impl CommandBuilder<'_> {
         copy.chain(suspend).chain(replace).collect()
     }
 
-    /// Returns the arguments for `convene recover`, with the `lost` servers in `--stopped`. If that
+    /// Returns the arguments for `convene recover`, with the `lost` servers in `--lost`. If that
     /// command might fail to match a voter to a server name, the voter's Raft address is added to
-    /// the flag too. Every version of convene accepts addresses there.
+    /// the flag too.
     fn recover(&self, server: &Server, lost: &[String], flags: &[&str]) -> Vec<String> {
         let (view, container) = (self.view, self.view.objects.container());
         let unmatched_addresses = view.voters_of(server).into_iter().filter_map(|voter| {
@@ -476,9 +476,8 @@ impl CommandBuilder<'_> {
             Some(voter.address.to_string())
                 .filter(|address| !is_matched_by_name && !lost.contains(address))
         });
-        let stopped_servers: Vec<_> = lost.iter().cloned().chain(unmatched_addresses).collect();
-        // The Pod may run an earlier version, which lacks the name `--lost`.
-        let stopped_flag = format!("--stopped={}", stopped_servers.join(","));
+        let lost_servers: Vec<_> = lost.iter().cloned().chain(unmatched_addresses).collect();
+        let lost_flag = format!("--lost={}", lost_servers.join(","));
         let convene = view
             .objects
             .pod_or_template_agent(server.pod.as_ref())
@@ -491,7 +490,7 @@ impl CommandBuilder<'_> {
                 &[convene.program(), "recover"],
                 data_dir_flag.as_deref().as_slice(),
                 flags,
-                &[&stopped_flag],
+                &[&lost_flag],
             ]
             .concat(),
         )

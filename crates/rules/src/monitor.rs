@@ -300,10 +300,7 @@ fn snapshot_delay(state: &MonitorState) -> Duration {
 
 /// Returns the voters that have just reported a fast disk.
 pub fn fast_voters(state: &MonitorState) -> ServerAddrs {
-    voters_with_working_disk(state, |peer| {
-        peer.recent_fsync_wait
-            .is_some_and(|wait| wait < FAST_DISK_MAX_WAIT)
-    })
+    voters_with_working_disk(state, |peer| peer.recent_fsync_wait < FAST_DISK_MAX_WAIT)
 }
 
 /// Whether this server is a leader whose slow disk holds back a majority with fast disks.

@@ -123,10 +123,9 @@ pub struct PeerDiskStatus {
     /// The leader's term and the server's last log index, if the server is starved: it was
     /// restarted after its volume had been full, and has received no entries since.
     pub starved_at: Option<LogPosition>,
-    /// The total time that the server has recently spent waiting for fsync. Earlier versions omit
-    /// it.
+    /// The total time that the server has recently spent waiting for fsync.
     #[serde(rename = "busy")]
-    pub recent_fsync_wait: Option<Duration>,
+    pub recent_fsync_wait: Duration,
 }
 
 impl LeaderStatus {

@@ -37,7 +37,7 @@ pub async fn disk_status(observer: &AgentObserver) -> Result<PeerDiskStatus, Fai
         addresses: local.own_addresses,
         leader: server_status.and_then(|status| status.leader),
         starved_at,
-        recent_fsync_wait: Some(state.disk.view().recent_fsync_wait),
+        recent_fsync_wait: state.disk.view().recent_fsync_wait,
     })
 }
 

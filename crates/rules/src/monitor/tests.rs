@@ -134,7 +134,7 @@ fn peer_disk(number: u8, leader: Option<u8>) -> PeerDiskStatus {
         addresses: servers(&[100 + number, number]),
         leader: leader.map(at),
         starved_at: None,
-        recent_fsync_wait: Some(Duration::ZERO),
+        recent_fsync_wait: Duration::ZERO,
     }
 }
 
@@ -639,15 +639,17 @@ fn slow_leader_transfers_leadership_only_to_fast_disks() {
 }
 
 #[test]
-fn peer_of_an_earlier_version_permits_a_kill_but_not_a_transfer() {
-    let response = r#"{"addresses":["10.0.0.2:8300"],"leader":"10.0.0.0:8300","starved_at":null}"#;
+fn peer_with_a_slow_disk_permits_a_kill_but_not_a_transfer() {
     let killed_at = first_second_when(
         |s| IDLE.status(Leader).fsync_wait(s),
         DISK_TIMEOUT,
         |state| {
             state.disk.record_peers(vec![
                 peer_disk(1, Some(0)),
-                serde_json::from_str(response).unwrap(),
+                PeerDiskStatus {
+                    recent_fsync_wait: DiskView::WINDOW,
+                    ..peer_disk(2, Some(0))
+                },
             ]);
             assert!(!transfers_leadership(state));
             kills_leader(state)

@@ -140,7 +140,7 @@ fn forces_newest_log_after_fencing_older_ones() {
     );
     let recover = kubectl_calls(&view, &force_leader(0, &[2, 3, 4])).remove(0);
     assert!(recover.ends_with(
-        "convene recover --yes --stopped=consul-2,consul-3,consul-4,10.0.0.2,10.0.0.3,10.0.0.4"
+        "convene recover --yes --lost=consul-2,consul-3,consul-4,10.0.0.2,10.0.0.3,10.0.0.4"
     ));
 }
 
@@ -247,7 +247,7 @@ fn dry_runs_recover_before_moving_intact_data_aside() {
         force_leader(1, &[0]),
     ];
     assert_eq!(outcome(&view), Ok(expected));
-    assert!(kubectl_calls(&view, &check)[0].ends_with("recover --stopped=consul-0,10.0.0.0"));
+    assert!(kubectl_calls(&view, &check)[0].ends_with("recover --lost=consul-0,10.0.0.0"));
     let mut rescue = TestRescue::of(&view);
     rescue.succeeded(save(&[1, 2]));
     for _ in 0..2 {

@@ -175,7 +175,7 @@ impl SimulatedCluster {
                         .map(|peer| match self.mutation {
                             Mutation::AllDisksReportFast => peer_disk(peer, Some(self.leader)),
                             _ => PeerDiskStatus {
-                                recent_fsync_wait: Some(self.disk(peer).recent_fsync_wait),
+                                recent_fsync_wait: self.disk(peer).recent_fsync_wait,
                                 ..peer_disk(peer, Some(self.leader))
                             },
                         })
