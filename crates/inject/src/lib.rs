@@ -35,7 +35,7 @@ use convene_report::Failure;
 use convene_report::terminal::fitted;
 use documents::Manifest;
 use plan::Plan;
-use read::Servers;
+use read::{Servers, may_run_servers};
 use rollouts::Rollout;
 use serde_json::Value;
 use typed::{ConfigMaps, TypedObjects};
@@ -154,12 +154,7 @@ fn transform(text: &str, image: &str, options: &Options) -> Result<Injected, Fai
 
 /// Returns advice if `object` is a Deployment of Consul servers, which `inject` does not modify.
 fn deployment_note(object: &Value, input: &[Value], config_maps: &ConfigMaps) -> Option<String> {
-    if object["kind"] != "Deployment"
-        || matches!(
-            Servers::find(object, input, &TypedObjects::read(object, config_maps)),
-            Ok(None)
-        )
-    {
+    if object["kind"] != "Deployment" || !may_run_servers(object, input, config_maps) {
         return None;
     }
     Some(format!(

@@ -8,7 +8,7 @@ pub mod placement;
 pub mod rbac;
 pub mod role;
 
-use crate::typed::{TypedObjects, typed};
+use crate::typed::{ConfigMaps, TypedObjects, typed};
 use crate::values::{items, may_share_namespace, name, refers_to_config_map, remove};
 use convene_kubernetes::pod::REACHABLE;
 use convene_pod::budget::selects_pod;
@@ -39,6 +39,12 @@ pub struct Servers<'a> {
     pub objects: &'a TypedObjects,
     pub agent: Agent<'a>,
     pub placement: Placement,
+}
+
+/// Whether a workload runs Consul servers, or is too unclear to rule that out.
+pub fn may_run_servers(workload: &Value, manifest: &[Value], config_maps: &ConfigMaps) -> bool {
+    let objects = TypedObjects::read(workload, config_maps);
+    !matches!(Servers::find(workload, manifest, &objects), Ok(None))
 }
 
 impl<'a> Servers<'a> {
@@ -137,7 +143,7 @@ impl<'a> Servers<'a> {
     }
 
     pub fn is_hashicorps_chart(&self) -> bool {
-        self.set["metadata"]["labels"]["chart"] == "consul-helm"
+        convene_pod::is_hashicorps_chart(&typed(&self.set["metadata"]))
     }
 
     /// Returns `link` to a step of the usual guide, or else the guide for HashiCorp's chart, whose

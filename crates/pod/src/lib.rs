@@ -18,6 +18,7 @@ pub mod probes;
 pub mod read_limit;
 pub mod shell;
 pub mod signals;
+mod stateful_set;
 pub mod values;
 pub mod volumes;
 
@@ -29,6 +30,7 @@ pub use command::{CommandLine, arguments, is_wrapped_in_convene, joined_command}
 pub use data::{DataVolumes, MountedVolume, data_container, pvc_for_directory};
 pub use image::Image;
 pub use probes::ProbeKind;
+pub use stateful_set::{is_hashicorps_chart, starts_in_parallel};
 
 #[cfg(test)]
 mod tests;

@@ -318,8 +318,7 @@ pub fn prevention_advice(commands: &CommandBuilder, replicas_before: usize) -> O
         None => "revert the last StatefulSet change in your manifest too".to_owned(),
     };
     let unscheduled = unscheduled_servers(view).unwrap_or_default();
-    let is_parallel =
-        view.objects.stateful_set().pod_management_policy.as_deref() == Some("Parallel");
+    let is_parallel = convene_pod::starts_in_parallel(view.objects.stateful_set());
     let advice = [
         (
             replicas != replicas_before,

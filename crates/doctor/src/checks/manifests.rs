@@ -7,7 +7,7 @@ use super::setup::{is_plain, required_dns_service};
 use crate::cluster::View;
 use convene_pod::budget::{only_stateful_pods, selects_pod};
 use convene_pod::checks;
-use convene_pod::{Form, Setting};
+use convene_pod::{Form, Setting, starts_in_parallel};
 use convene_report::{Advice, advice};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
@@ -70,9 +70,7 @@ pub fn updates_paused(view: &View) -> Option<Finding> {
 /// Finds `OrderedReady` combined with a readiness probe that needs a leader. `wiring.rs` decides
 /// whether that is an error or a warning.
 pub fn ordered_start(view: &View) -> Option<Finding> {
-    let is_parallel =
-        view.objects.stateful_set().pod_management_policy.as_deref() == Some("Parallel");
-    if is_parallel
+    if starts_in_parallel(view.objects.stateful_set())
         || !view.objects.agent().readiness().needs_leader()
         || !has_multiple_servers(view)
     {

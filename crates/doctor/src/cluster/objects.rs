@@ -101,7 +101,7 @@ impl Objects {
     }
 
     pub fn is_hashicorps_chart(&self) -> bool {
-        self.label_or_annotation("chart") == Some("consul-helm")
+        convene_pod::is_hashicorps_chart(&self.metadata)
     }
 
     /// Whether a StorageClass is known not to exist. An empty name requests a static volume.

@@ -1,10 +1,11 @@
 //! Keeps convene's permissions from other workloads. The Role can change a server's image, and so
 //! reaches Consul's data and Secrets.
 
+use crate::fields::title;
 use crate::objects::shared_name;
-use crate::read::Servers;
 use crate::read::rbac::account_of;
-use crate::typed::{ConfigMaps, TypedObjects};
+use crate::read::{Servers, may_run_servers};
+use crate::typed::ConfigMaps;
 use crate::values::{may_share_namespace, name};
 use convene_report::{Failure, Reason};
 use serde_json::Value;
@@ -18,17 +19,18 @@ const POD_SPECS: [&str; 3] = [
 
 /// Refuses if another workload in the manifest runs as `account`.
 pub(super) fn refuse_if_shared(servers: &Servers, account: &str) -> Result<(), Failure> {
+    let config_maps = ConfigMaps::of(servers.manifest);
     let other = servers.manifest.iter().find(|object| {
         uses_account(object, account)
             && may_share_namespace(object, servers.set)
             && !is_helm_hook(object)
-            && !runs_servers(object, servers)
+            // `inject` changes other servers too, or fails because of them.
+&& !(object["kind"] == "StatefulSet" && may_run_servers(object, servers.manifest, &config_maps))
     });
     let Some(other) = other else {
         return Ok(());
     };
-    let kind = other["kind"].as_str().unwrap_or_default().to_lowercase();
-    let (other, generated) = (name(other), shared_name(name(servers.set)));
+    let (other, generated) = (title(other), shared_name(name(servers.set)));
     let fix = if account == generated {
         "Give that workload another ServiceAccount".to_owned()
     } else {
@@ -39,7 +41,7 @@ pub(super) fn refuse_if_shared(servers: &Servers, account: &str) -> Result<(), F
         )
     };
     let problem = format!(
-        "{kind}/{other} also uses the ServiceAccount {account}, so convene's Role would let it \
+        "{other} also uses the ServiceAccount {account}, so convene's Role would let it \
          change the server Pods, and read their data and Secrets. {fix}"
     );
     Err(servers.rejection(Reason::ServiceAccountShared, &problem))
@@ -54,13 +56,4 @@ fn uses_account(object: &Value, account: &str) -> bool {
 fn is_helm_hook(object: &Value) -> bool {
     matches!(object["kind"].as_str(), Some("Job" | "Pod"))
         && object["metadata"]["annotations"]["helm.sh/hook"].is_string()
-}
-
-/// Whether `inject` changes an object too, or fails because of it.
-fn runs_servers(object: &Value, servers: &Servers) -> bool {
-    if object["kind"] != "StatefulSet" {
-        return false;
-    }
-    let objects = TypedObjects::read(object, &ConfigMaps::of(servers.manifest));
-    !matches!(Servers::find(object, servers.manifest, &objects), Ok(None))
 }

@@ -13,7 +13,7 @@ use crate::read::rbac::custom_account;
 use crate::steps::{Step, StepOrder};
 use crate::values::{is_superset, items, name, uses_entrypoint};
 use convene_consul::config::SERF_PORT;
-use convene_pod::Image;
+use convene_pod::{Image, starts_in_parallel};
 use convene_report::{Advice, advice, quoted};
 use serde_json::Value;
 
@@ -188,7 +188,7 @@ pub(super) fn steps(servers: &Servers, has_services: bool) -> Vec<Step> {
 /// Advises recreating the StatefulSet if the output cannot be applied in place.
 fn recreation_step(servers: &Servers) -> Option<Step> {
     let metadata = &servers.set["metadata"];
-    let condition = if servers.set["spec"]["podManagementPolicy"] != "Parallel" {
+    let condition = if !starts_in_parallel(&servers.objects.spec) {
         "If the StatefulSet exists, first set `podManagementPolicy: Parallel` in a separate \
          change that you never revert. That field is immutable, so before you apply that change"
     } else if !metadata["uid"].is_null() {

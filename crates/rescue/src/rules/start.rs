@@ -91,8 +91,7 @@ fn starts_before_disk_is_read(view: &View, action: &Action, server: &Server) -> 
         }
         // With `Parallel`, saving first is pointless: Kubernetes may create the Pod at any moment.
         Action::CreatePod(name) => {
-            let policy = &view.objects.stateful_set().pod_management_policy;
-            *name == server.name && policy.as_deref() != Some("Parallel")
+            *name == server.name && !convene_pod::starts_in_parallel(view.objects.stateful_set())
         }
         _ => false,
     }
@@ -111,10 +110,7 @@ pub fn remove_blocking_file(situation: &Situation) -> RuleResult {
         let may_be_voter = view.most_current_server().is_none()
             || view.voter_names().contains(&server.name)
             || situation.history.was_voter(server);
-        let blocking_file = BLOCKING_FILES
-            .iter()
-            .find(|(pattern, _)| server.has_logged(*pattern));
-        if let Some((_, file)) = blocking_file
+        if let Some(file) = blocking_file(server)
             && may_be_voter
             && can_reach_disk(view, server)
         {
@@ -131,6 +127,13 @@ pub fn remove_blocking_file(situation: &Situation) -> RuleResult {
         }
     }
     Ok(steps)
+}
+
+/// Returns the file that keeps the agent from starting, according to its log.
+fn blocking_file(server: &Server) -> Option<&'static str> {
+    BLOCKING_FILES
+        .into_iter()
+        .find_map(|(pattern, file)| server.has_logged(pattern).then_some(file))
 }
 
 /// Whether the server's files can be modified, either in its container or from a helper Pod.
@@ -161,9 +164,7 @@ pub fn report_unremovable_file(situation: &Situation) -> RuleResult {
             && server.disk.get().is_none()
             && !situation.is_declared_lost(server)
             && is_read_write_once_pod(view, server)
-            && let Some((_, file)) = BLOCKING_FILES
-                .iter()
-                .find(|(pattern, _)| server.has_logged(*pattern))
+            && let Some(file) = blocking_file(server)
         {
             return Err(Blocker::needs_operator(
                 format!("{} cannot start because of {file}", server.name),
@@ -354,13 +355,13 @@ pub fn manual_scale_advice(situation: &Situation) -> String {
         .unwrap_or(view.servers.len().max(1));
     let scale_arguments = [
         "scale",
-        &format!("statefulset/{}", view.name),
+        &view.stateful_set_ref(),
         &format!("--replicas={replicas}"),
     ];
     format!(
-        "If the PVCs of {} have this cluster's latest data, start them:\n   kubectl {}",
+        "If the PVCs of {} have this cluster's latest data, start them:\n   {}",
         names(&view.outside_replica_range),
-        view.kubectl.arguments(&scale_arguments).join(" ")
+        view.kubectl.command_line(&scale_arguments)
     )
 }
 

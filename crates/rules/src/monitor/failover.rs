@@ -122,9 +122,7 @@ impl Failover {
         let is_exempt_from_rollout = strategy.type_.as_deref() == Some("OnDelete")
             || Ordinal::of_pod(pod.metadata.name.as_deref().unwrap_or_default())
                 .is_some_and(|ordinal| is_below_partition(ordinal.number, set));
-        spec.pod_management_policy.as_deref() == Some("Parallel")
-            && !is_up_to_date(pod, set)
-            && !is_exempt_from_rollout
+        convene_pod::starts_in_parallel(spec) && !is_up_to_date(pod, set) && !is_exempt_from_rollout
     }
 }
 

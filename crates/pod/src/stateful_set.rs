@@ -1,0 +1,15 @@
+//! Facts about the servers' StatefulSet as a whole.
+
+use k8s_openapi::api::apps::v1::StatefulSetSpec;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+/// Whether Kubernetes creates each Pod without waiting for the previous one to be ready.
+pub fn starts_in_parallel(spec: &StatefulSetSpec) -> bool {
+    spec.pod_management_policy.as_deref() == Some("Parallel")
+}
+
+/// Whether HashiCorp's Helm chart has rendered the StatefulSet with this metadata.
+pub fn is_hashicorps_chart(metadata: &ObjectMeta) -> bool {
+    let chart = metadata.labels.as_ref().and_then(|it| it.get("chart"));
+    chart.is_some_and(|name| name == "consul-helm")
+}
