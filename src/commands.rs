@@ -1,13 +1,11 @@
 //! The subcommands. Each reads its arguments, calls the module that does the work, and prints the
 //! result.
 
-/// Like `println!`, but strips colors unless stdout is a terminal, and ignores a closed pipe (as
-/// with `| head`).
+/// Formats a line for [`convene_report::terminal::print`].
 macro_rules! print_line {
-    ($($text:tt)*) => {{
-        use std::io::Write;
-        let _ = writeln!(anstream::stdout(), $($text)*);
-    }};
+    ($($text:tt)*) => {
+        convene_report::terminal::print(format_args!($($text)*))
+    };
 }
 
 mod check;

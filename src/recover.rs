@@ -23,10 +23,11 @@ use crate::lifecycle::context::Context;
 use crate::lifecycle::kubernetes::if_allowed;
 use crate::volume::RecoverySpace;
 use convene_consul::raft_files::DAMAGED_LOG_PROBLEM;
+use convene_report::terminal::print;
 use convene_report::{Failure, Reason};
 use convene_rules::cluster::marker::MarkerStatus;
 use convene_rules::recover::facts::{RecoveryFacts, ThisServer};
-use convene_rules::recover::{all_met, preconditions, print_preconditions};
+use convene_rules::recover::{all_met, describe, preconditions};
 use facts::gather_facts;
 use log_snapshot::{LogSnapshot, ReplayProtection};
 use replay::ReplayBlocker;
@@ -39,7 +40,6 @@ pub async fn recover(
     context: &Context,
     declared_lost: &[String],
     yes: bool,
-    print: impl Fn(String),
 ) -> Result<bool, Failure> {
     if let Some(warning) = fencing::check(context).await? {
         print(warning);
@@ -55,14 +55,14 @@ pub async fn recover(
     if is_already_prepared(context, &facts).await? {
         print(
             "AlreadyPrepared: raft/peers.json exists, so this server becomes the only voter at \
-             its next start"
-                .to_owned(),
+             its next start",
         );
         return Ok(true);
     }
     let mut results = preconditions(&facts);
     results.push(("DataOnVolume", survives_restart(&context.config)));
-    if !print_preconditions(&results, &print) {
+    print(describe(&results));
+    if !all_met(&results) {
         return Ok(false);
     }
     for warning in fencing::outside_warnings(&context.config, &facts.others) {
@@ -101,17 +101,12 @@ pub async fn recover(
     if !yes {
         print(
             "nothing was changed. With --yes, this server restarts as the only voter, and the \
-             other servers then rejoin it"
-                .to_owned(),
+             other servers then rejoin it",
         );
         return Ok(true);
     }
     let replay_log = match blocker {
-        Some(blocker) => {
-            blocker
-                .resolve(context, this_server, &protection, &print)
-                .await?
-        }
+        Some(blocker) => blocker.resolve(context, this_server, &protection).await?,
         None => {
             print(agent_snapshot::save_backup(context, this_server, &replay_log).await);
             replay_log
@@ -129,7 +124,8 @@ pub async fn recover(
     let fresh_facts = gather_facts(context, declared_lost).await?;
     let results = preconditions(&fresh_facts);
     if !all_met(&results) {
-        return Ok(print_preconditions(&results, &print));
+        print(describe(&results));
+        return Ok(false);
     }
     // Refuse if the log has changed since it was read, and either the staged snapshot now misses
     // entries or a new entry would crash the replay.
@@ -139,12 +135,11 @@ pub async fn recover(
     {
         print(
             "nothing was changed, because this server's Raft log advanced during the checks: try \
-             again"
-                .to_owned(),
+             again",
         );
         return Ok(false);
     }
-    become_only_voter(context, this_server, snapshot, print)
+    become_only_voter(context, this_server, snapshot)
         .await
         .map_err(|failure| mention_peers_json(context, failure))?;
     Ok(true)
@@ -156,7 +151,6 @@ async fn become_only_voter(
     context: &Context,
     this_server: &ThisServer,
     snapshot: LogSnapshot<'_>,
-    print: impl Fn(String),
 ) -> Result<(), Failure> {
     let marker = if this_server.is_running {
         // Updating the cluster marker declares the peers' data stale, which must not happen before
@@ -180,8 +174,7 @@ async fn become_only_voter(
     snapshot.install_with(record_recovery).await??;
     print(
         "wrote raft/peers.json: this server becomes the only voter at its next start, and the \
-         other servers then rejoin it"
-            .to_owned(),
+         other servers then rejoin it",
     );
     if this_server.is_running {
         print(restart_agent(&context.config));
@@ -216,16 +209,11 @@ async fn is_already_prepared(context: &Context, facts: &RecoveryFacts) -> Result
 /// Records that this volume was moved to a new PVC with its latest data, and is therefore not a
 /// stale copy. A server that is waiting because its PVC has changed can then start. Returns false
 /// if the PVC or convene's state file on the volume is unavailable.
-pub async fn accept_move(
-    context: &Context,
-    yes: bool,
-    print: impl Fn(String),
-) -> Result<bool, Failure> {
+pub async fn accept_move(context: &Context, yes: bool) -> Result<bool, Failure> {
     let (Some(claim), Some(state)) = (context.pvc().await, context.data.state()?) else {
         print(
             "NewClaim: NO, cannot determine this volume's current or previous \
-             PersistentVolumeClaim"
-                .to_owned(),
+             PersistentVolumeClaim",
         );
         return Ok(false);
     };

@@ -12,7 +12,6 @@ use convene_rules::volume::PersistedState;
 use std::process::ExitCode;
 
 pub(super) async fn recover(args: &RecoverArgs) -> Result<ExitCode, Failure> {
-    let print = |line: String| print_line!("{line}");
     let agent = read_started_agent(&args.data_dir)?;
     let env = agent.environment();
     let resolved = if args.adopt {
@@ -22,11 +21,11 @@ pub(super) async fn recover(args: &RecoverArgs) -> Result<ExitCode, Failure> {
     };
     let context = Context::new(resolved).await?;
     let succeeded = if args.adopt {
-        adopt(&context, args.yes, print).await?
+        adopt(&context, args.yes).await?
     } else if args.moved {
-        accept_move(&context, args.yes, print).await?
+        accept_move(&context, args.yes).await?
     } else {
-        recover_cluster(&context, &args.lost, args.yes, print).await?
+        recover_cluster(&context, &args.lost, args.yes).await?
     };
     Ok(exit_code(succeeded))
 }

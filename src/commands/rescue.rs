@@ -33,6 +33,6 @@ pub(super) async fn rescue(args: &RescueArgs) -> Result<ExitCode, Failure> {
             .collect(),
         has_token: collector.token().is_some(),
     };
-    let code = rescue_cluster(collector, &request, &|line| print_line!("{line}")).await?;
+    let code = rescue_cluster(collector, &request).await?;
     Ok(code.into())
 }

@@ -8,17 +8,18 @@ use super::replay::{self, ReplayBlocker};
 use crate::lifecycle::cluster::marker::new_id;
 use crate::lifecycle::cluster::record::{RecordOutcome, read_marker, try_record};
 use crate::lifecycle::context::Context;
+use convene_report::terminal::print;
 use convene_report::{Failure, Reason};
 use convene_rules::cluster::marker::{Marker, MarkerStatus};
 use convene_rules::recover::{
-    PreconditionResult, no_leader_if_discovery_succeeded, print_preconditions,
+    PreconditionResult, all_met, describe, no_leader_if_discovery_succeeded,
 };
 use convene_rules::start::is_another_server;
 use convene_rules::volume::PersistedState;
 
 /// Prepares the copied volume to start a new cluster, if all preconditions are met and `yes` is
 /// set. Returns false if a precondition fails.
-pub async fn adopt(context: &Context, yes: bool, print: impl Fn(String)) -> Result<bool, Failure> {
+pub async fn adopt(context: &Context, yes: bool) -> Result<bool, Failure> {
     let Context { config, data, .. } = context;
     if let Some(warning) = fencing::check(context).await? {
         print(warning);
@@ -30,8 +31,7 @@ pub async fn adopt(context: &Context, yes: bool, print: impl Fn(String)) -> Resu
         && !has_new_claim(state, claim_uid)
     {
         print(
-            "AlreadyOwn: this volume already belongs to this server, so there is nothing to adopt"
-                .to_owned(),
+            "AlreadyOwn: this volume already belongs to this server, so there is nothing to adopt",
         );
         return Ok(true);
     }
@@ -71,7 +71,8 @@ pub async fn adopt(context: &Context, yes: bool, print: impl Fn(String)) -> Resu
         ("NoLeader", no_leader),
         ("OnlyCopy", check_only_copy(context, marker.marker()).await),
     ];
-    if !print_preconditions(&results, &print) {
+    print(describe(&results));
+    if !all_met(&results) {
         return Ok(false);
     }
     let protection = ReplayProtection::of(context, state.as_ref());

@@ -5,6 +5,7 @@ use super::log_snapshot::{ReplayProtection, lacks_memory};
 use crate::lifecycle::context::Context;
 use crate::volume::RecoverySpace;
 use convene_consul::raft_files::{CHUNKED_ENTRY_PROBLEM, ELECTION_ADVICE, Replay};
+use convene_report::terminal::print;
 use convene_report::{Failure, Reason};
 use convene_rules::recover::facts::ThisServer;
 use std::fs;
@@ -51,7 +52,6 @@ impl ReplayBlocker {
         context: &Context,
         this_server: &ThisServer,
         protection: &ReplayProtection,
-        print: &impl Fn(String),
     ) -> Result<Replay, Failure> {
         if RecoverySpace::of(&context.data).is_some_and(|space| !space.has_room_for_copy()) {
             return Err(self.refusal(

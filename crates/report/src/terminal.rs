@@ -3,6 +3,7 @@
 
 use anstream::adapter::strip_str;
 use clap::builder::styling::{AnsiColor, Style};
+use std::fmt::Display;
 use std::io::{IsTerminal, Write, stderr};
 use std::os::fd::AsFd;
 use std::sync::OnceLock;
@@ -18,6 +19,12 @@ const PART_GAP: &str = "   ";
 
 /// Unset unless the output goes to a terminal.
 static TERMINAL_COLUMNS: OnceLock<usize> = OnceLock::new();
+
+/// Like `println!`, but strips colors unless stdout is a terminal, and ignores a closed pipe (as
+/// with `| head`).
+pub fn print(line: impl Display) {
+    let _ = writeln!(anstream::stdout(), "{line}");
+}
 
 /// Makes this module wrap text for `output`, if that is a terminal.
 pub fn wrap_for(output: impl AsFd) {

@@ -396,15 +396,15 @@ impl Blocker {
         Self::needs_operator(problem, "").with_timeout(SignedDuration::from_secs(180), Needs::Time)
     }
 
-    /// A blocker for Pods that Kubernetes is still starting or stopping. `None` if `servers` is
-    /// empty.
-    pub(super) fn slow_pods(servers: &[&Server]) -> Option<Self> {
-        if servers.is_empty() {
+    /// A blocker for those `servers` whose Pods Kubernetes is still starting or stopping, if any.
+    pub(super) fn slow_pods(view: &View, servers: &[&Server]) -> Option<Self> {
+        let pods: String = servers
+            .iter()
+            .filter(|server| view.is_slow_to_start(server))
+            .map(|server| format!("\n  {} {}", server.name, server.progress_text()))
+            .collect();
+        if pods.is_empty() {
             return None;
-        }
-        let mut problem = "Kubernetes is still working on these Pods:".to_owned();
-        for server in servers {
-            problem += &format!("\n  {} {}", server.name, server.progress_text());
         }
         Some(Self {
             advice: format!(
@@ -412,7 +412,7 @@ impl Blocker {
                  again later.",
                 SLOW_POD_TIMEOUT.as_mins()
             ),
-            ..Self::transient(problem)
+            ..Self::transient(format!("Kubernetes is still working on these Pods:{pods}"))
         })
     }
 

@@ -5,10 +5,9 @@ use super::action::Milestone;
 use convene_doctor::cluster::{RescueRecord, View};
 use convene_doctor::collect::fetch_view;
 use convene_kubernetes::{Error, Kube};
-use convene_report::Failure;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::BTreeSet;
 
 /// How long another operator's annotation can go without an update before it counts as abandoned.
@@ -31,8 +30,38 @@ pub async fn write(
     name: &str,
     milestone: Option<Milestone>,
     emptied: &BTreeSet<String>,
-) -> Result<Option<OtherRescue>, Failure> {
-    Ok(retry(async || try_write(kube, name, milestone, emptied).await).await?)
+) -> Result<Option<OtherRescue>, Error> {
+    retry(async || {
+        let missing_error = Error::Missing {
+            name: name.to_owned(),
+        };
+        let view = fetch_view(kube, name).await?.ok_or(missing_error)?;
+        let mut record = view.rescue_record.clone().unwrap_or_default();
+        let is_locked = !record.released && view.is_within(ABANDONED_AFTER, record.at);
+        if is_locked && record.by != current_operator() {
+            return Ok(Some(OtherRescue {
+                operator: record.by,
+                expiry: record
+                    .at
+                    .saturating_add(ABANDONED_AFTER)
+                    .unwrap_or(record.at),
+            }));
+        }
+        // Refresh the recorded update strategy, which the rescue restores when it resumes rollouts.
+        // The strategy may have changed since an earlier run. While a rescue has paused rollouts,
+        // keep the recorded original instead.
+        if view.paused_strategy().is_none() {
+            record.strategy = json!(view.objects.manifest.json().get("updateStrategy"));
+        }
+        (record.by, record.at) = (current_operator(), view.now);
+        record.released = false;
+        record.done.extend(milestone.map(Milestone::stored_name));
+        record.emptied.clone_from(emptied);
+        let version = &view.objects.metadata.resource_version;
+        patch(kube, &view, Some(record), version.as_deref()).await?;
+        Ok(None)
+    })
+    .await
 }
 
 async fn retry<T>(update: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
@@ -45,49 +74,6 @@ async fn retry<T>(update: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error
     }
 }
 
-async fn try_write(
-    kube: &Kube,
-    name: &str,
-    milestone: Option<Milestone>,
-    emptied: &BTreeSet<String>,
-) -> Result<Option<OtherRescue>, Error> {
-    let missing_error = Error::Missing {
-        name: name.to_owned(),
-    };
-    let view = fetch_view(kube, name).await?.ok_or(missing_error)?;
-    let mut record = view.rescue_record.clone().unwrap_or_default();
-    let is_locked = !record.released && view.is_within(ABANDONED_AFTER, record.at);
-    if is_locked && record.by != current_operator() {
-        return Ok(Some(OtherRescue {
-            operator: record.by,
-            expiry: record
-                .at
-                .saturating_add(ABANDONED_AFTER)
-                .unwrap_or(record.at),
-        }));
-    }
-    // Refresh the recorded update strategy, which the rescue restores when it resumes rollouts. The
-    // strategy may have changed since an earlier run. While a rescue has paused rollouts, keep the
-    // recorded original instead.
-    if view.paused_strategy().is_none() {
-        record.strategy = json!(view.objects.manifest.json().get("updateStrategy"));
-    }
-    (record.by, record.at) = (current_operator(), view.now);
-    record.released = false;
-    record.done.extend(milestone.map(Milestone::stored_name));
-    record.emptied.clone_from(emptied);
-    let version = &view.objects.metadata.resource_version;
-    // Annotation values are strings, so the record is stored as JSON text.
-    patch(
-        kube,
-        &view,
-        &json!(json!(record).to_string()),
-        version.as_deref(),
-    )
-    .await?;
-    Ok(None)
-}
-
 /// Updates the `emptied` servers between two steps, if the annotation is this operator's.
 pub async fn update_emptied(
     kube: &Kube,
@@ -98,7 +84,7 @@ pub async fn update_emptied(
         return Ok(());
     };
     record.emptied.clone_from(emptied);
-    patch(kube, &view, &json!(json!(record).to_string()), None).await
+    patch(kube, &view, Some(record), None).await
 }
 
 /// Lets other operators take over immediately, if the annotation is this operator's. The rest of
@@ -110,7 +96,7 @@ pub async fn release(kube: &Kube, name: &str) -> Result<(), Error> {
         };
         record.released = true;
         let version = view.objects.metadata.resource_version.as_deref();
-        patch(kube, &view, &json!(json!(record).to_string()), version).await
+        patch(kube, &view, Some(record), version).await
     })
     .await
 }
@@ -132,22 +118,23 @@ pub async fn restore(kube: &Kube, name: &str, earlier: Option<RescueRecord>) -> 
     let Some((view, _)) = read_own(kube, name).await? else {
         return Ok(());
     };
-    let earlier_json = earlier.map(|record| json!(record).to_string());
-    patch(kube, &view, &json!(earlier_json), None).await
+    patch(kube, &view, earlier, None).await
 }
 
 pub async fn remove(kube: &Kube, view: &View) -> Result<(), Error> {
-    patch(kube, view, &Value::Null, None).await
+    patch(kube, view, None, None).await
 }
 
-/// Sets the annotation to `record`, or removes it if `record` is null. With a resource `version`,
+/// Sets the annotation to `record`, or removes it if `record` is `None`. With a resource `version`,
 /// fails if the StatefulSet has changed since that version.
 async fn patch(
     kube: &Kube,
     view: &View,
-    record: &Value,
+    record: Option<RescueRecord>,
     version: Option<&str>,
 ) -> Result<(), Error> {
+    // Annotation values are strings, so the record is stored as JSON text.
+    let record = record.map(|record| json!(record).to_string());
     let metadata =
         json!({"resourceVersion": version, "annotations": {RescueRecord::ANNOTATION: record}});
     kube.patch::<StatefulSet>(&view.name, &json!({ "metadata": metadata }))

@@ -141,7 +141,7 @@ impl CommandBuilder<'_> {
     /// or fact that the action needs.
     pub fn of(&self, action: &Action) -> Option<Vec<StepCommand>> {
         let view = self.view;
-        let stateful_set = &format!("statefulset/{}", view.name);
+        let stateful_set = &view.stateful_set_ref();
         let aside_suffix = format!("before-rescue-{}", view.now.as_second());
         let old_raft_dir = format!("raft.{aside_suffix}");
         let leader = view.leader().map(|leader| leader.name.as_str());
@@ -328,6 +328,14 @@ impl CommandBuilder<'_> {
             .shell(server, container, &self.in_data_dir(server, commands))
     }
 
+    /// Like [`Self::script`], but passes kubectl's stdin to the script.
+    fn script_with_input(&self, server: &str, commands: &[&str]) -> Vec<String> {
+        let container = &self.view.objects.container().name;
+        self.view
+            .kubectl
+            .shell_with_input(server, container, &self.in_data_dir(server, commands))
+    }
+
     /// Returns a shell script that changes to the server's data directory and runs `commands`.
     fn in_data_dir(&self, server: &str, commands: &[&str]) -> String {
         let data_dir = match self.view.server(server) {
@@ -375,7 +383,7 @@ impl CommandBuilder<'_> {
     /// Returns the command that sets the StatefulSet's update strategy.
     pub fn set_update_strategy(&self, strategy: &Value) -> StepCommand {
         let change = json!({"spec": {"updateStrategy": strategy}});
-        let stateful_set = format!("statefulset/{}", self.view.name);
+        let stateful_set = self.view.stateful_set_ref();
         self.kubectl(&["patch", &stateful_set, "-p", &change.to_string()])
     }
 
@@ -389,14 +397,9 @@ impl CommandBuilder<'_> {
 
     /// Describes the download of a server's Raft data. Each save gets its own file.
     fn archive_of(&self, server: &String) -> Archive {
-        let container = &self.view.objects.container().name;
-        let script = self.in_data_dir(server, &[TAR]);
         Archive {
             server: server.clone(),
-            arguments: self
-                .view
-                .kubectl
-                .shell_with_input(server, container, &script),
+            arguments: self.script_with_input(server, &[TAR]),
             file: self.versioned_path(server, self.history.save_count(server) + 1, "tar"),
             size: (self.view.server(server)).and_then(|server| server.disk.get()?.raft_size),
         }
@@ -433,16 +436,9 @@ impl CommandBuilder<'_> {
             "tar x -C raft.new raft",
             &sync("$(find raft.new) ."),
         ];
-        let container = &self.view.objects.container().name;
-        let copy = servers.iter().map(|server| {
-            let script = self.in_data_dir(server, &unpack);
-            StepCommand::Kubectl {
-                arguments: self
-                    .view
-                    .kubectl
-                    .shell_with_input(server, container, &script),
-                input: Some(self.versioned_path(source, self.history.save_count(source), "tar")),
-            }
+        let copy = servers.iter().map(|server| StepCommand::Kubectl {
+            arguments: self.script_with_input(server, &unpack),
+            input: Some(self.versioned_path(source, self.history.save_count(source), "tar")),
         });
         let suspend = to_suspend
             .iter()

@@ -13,10 +13,11 @@ use reqwest::Method;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::pin::pin;
 use std::process::Output;
 use std::time::{Duration, Instant};
+use tempfile::TempPath;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
@@ -222,13 +223,18 @@ async fn wait_for_download(file: &Path) {
     let (mut size, mut last_growth) = (0, Instant::now());
     while last_growth.elapsed() < STALL_TIMEOUT {
         sleep(POLL_INTERVAL).await;
-        let new_size = fs::metadata(file).map_or(0, |file| file.len());
+        let new_size = file_size(file);
         if new_size > size {
             (size, last_growth) = (new_size, Instant::now());
         } else if content_of(file).await.is_ok() {
             return;
         }
     }
+}
+
+/// Returns a file's size in bytes, or 0 if it does not exist yet.
+fn file_size(file: &Path) -> u64 {
+    fs::metadata(file).map_or(0, |file| file.len())
 }
 
 /// Downloads all archives concurrently, after checking for free space on the local disk.
@@ -261,45 +267,33 @@ fn free_space() -> Option<u64> {
     bytes.try_into().ok()
 }
 
-/// A partial download. It is deleted on drop, including after Ctrl-C, unless it was renamed.
-struct PartialFile(PathBuf);
-
-impl PartialFile {
-    /// Gives the download its final name, and flushes it to disk, because a later step may destroy
-    /// the original.
-    fn persist(&self, file: &Path) -> io::Result<()> {
-        File::open(&self.0)?.sync_all()?;
-        fs::rename(&self.0, file)?;
-        // Some file systems cannot sync a directory.
-        if let Some(directory) = file.parent() {
-            let _ = File::open(directory).and_then(|directory| directory.sync_all());
-        }
-        Ok(())
+/// Gives a download its final name, and flushes it to disk, because a later step may destroy the
+/// original.
+fn persist(download: TempPath, file: &Path) -> io::Result<()> {
+    File::open(&download)?.sync_all()?;
+    download.persist(file)?;
+    // Some file systems cannot sync a directory.
+    if let Some(directory) = file.parent() {
+        let _ = File::open(directory).and_then(|directory| directory.sync_all());
     }
-
-    fn has_data(&self) -> bool {
-        fs::metadata(&self.0).is_ok_and(|file| file.len() > 0)
-    }
-}
-
-impl Drop for PartialFile {
-    fn drop(&mut self) {
-        let _ = fs::remove_file(&self.0);
-    }
+    Ok(())
 }
 
 /// Downloads an archive, and retries if it is incomplete. The archive itself is checked, because
-/// `kubectl exec` does not always report a dropped connection.
+/// `kubectl exec` does not always report a dropped connection. A partial download is deleted, also
+/// after Ctrl-C.
 async fn save(archive: &Archive) -> io::Result<()> {
-    let partial_file = PartialFile(archive.incomplete_path());
+    let partial_file = TempPath::try_from_path(archive.incomplete_path())?;
     let mut error_suffix = String::new();
     for _ in 0..MAX_ATTEMPTS {
-        match download(&archive.arguments, &partial_file.0).await {
-            Ok(()) if content_of(&partial_file.0).await.is_ok() => {
-                return partial_file.persist(&archive.file);
+        match download(&archive.arguments, &partial_file).await {
+            Ok(()) if content_of(&partial_file).await.is_ok() => {
+                return persist(partial_file, &archive.file);
             }
             Ok(()) => {}
-            Err(error) if error.kind() != io::ErrorKind::TimedOut && partial_file.has_data() => {
+            Err(error)
+                if error.kind() != io::ErrorKind::TimedOut && file_size(&partial_file) > 0 =>
+            {
                 // The transfer broke off after it had started, so retry.
                 error_suffix = format!(" ({error})");
             }
@@ -315,10 +309,10 @@ async fn save(archive: &Archive) -> io::Result<()> {
 
 async fn download_snapshot(api: &AgentClient, path: &str, file: &Path) -> Result<(), ActionError> {
     let snapshot = api.call(Method::GET, path, DATA_TIMEOUT).await?;
-    let partial_file = PartialFile(file.with_added_extension("incomplete"));
-    create_private(&partial_file.0)?.write_all(&snapshot)?;
-    match content_of(&partial_file.0).await {
-        Ok(ArchiveContent::Snapshot) => Ok(partial_file.persist(file)?),
+    let partial_file = TempPath::try_from_path(file.with_added_extension("incomplete"))?;
+    create_private(&partial_file)?.write_all(&snapshot)?;
+    match content_of(&partial_file).await {
+        Ok(ArchiveContent::Snapshot) => Ok(persist(partial_file, file)?),
         _ => Err(incomplete_download(file).into()),
     }
 }

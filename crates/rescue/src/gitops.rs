@@ -47,7 +47,7 @@ impl<'a> GitOpsController<'a> {
             )),
             Self::FluxKustomization => Ok(view.kubectl.arguments(&[
                 "annotate",
-                &format!("statefulset/{}", view.name),
+                &view.stateful_set_ref(),
                 &format!("{FLUX_RECONCILE}=disabled"),
                 "--overwrite",
             ])),
@@ -72,16 +72,11 @@ impl<'a> GitOpsController<'a> {
                  argocd app set {} --sync-policy=automated",
                 quoted(application)
             ),
-            Self::FluxKustomization => {
-                let resume = [
-                    "annotate",
-                    &format!("statefulset/{}", view.name),
-                    &format!("{FLUX_RECONCILE}-"),
-                ];
-                let arguments = view.kubectl.arguments(&resume);
-                let words: Vec<_> = arguments.iter().map(|word| quoted(word)).collect();
-                format!("kubectl {}", words.join(" "))
-            }
+            Self::FluxKustomization => view.kubectl.command_line(&[
+                "annotate",
+                &view.stateful_set_ref(),
+                &format!("{FLUX_RECONCILE}-"),
+            ]),
             Self::FluxHelmRelease { namespace, name } => {
                 format!(
                     "flux resume helmrelease {} --namespace={}",

@@ -149,8 +149,6 @@ impl RescueHistory {
                 Action::MergeSplit { servers, .. } => self.emptied.extend(servers.iter().cloned()),
                 _ => {}
             }
-        }
-        if error.is_none() {
             self.milestones
                 .extend(action.milestone().map(Milestone::stored_name));
         }
@@ -191,18 +189,16 @@ impl RescueHistory {
     /// running.
     pub(super) fn is_last_result_known(&self) -> bool {
         use ActionErrorKind::{Disconnected, NoResponse, RestoreSent};
-        self.attempts.last().is_some_and(|attempt| {
-            let kind = attempt.error.as_ref().map(|error| error.kind);
-            !matches!(kind, Some(Disconnected | NoResponse | RestoreSent))
-        })
+        !self.attempts.is_empty()
+            && !matches!(
+                self.last_error_kind(),
+                Some(Disconnected | NoResponse | RestoreSent)
+            )
     }
 
-    /// Whether the last action failed for lack of a connection.
-    pub(super) fn is_disconnected(&self) -> bool {
-        self.attempts
-            .last()
-            .and_then(|attempt| attempt.error.as_ref())
-            .is_some_and(|error| error.kind == ActionErrorKind::Disconnected)
+    /// Returns why the last action failed, if it did.
+    pub(super) fn last_error_kind(&self) -> Option<ActionErrorKind> {
+        self.attempts.last()?.error_kind()
     }
 
     pub(super) fn attempts_for(
@@ -269,8 +265,12 @@ impl RescueHistory {
 }
 
 impl ActionAttempt {
+    fn error_kind(&self) -> Option<ActionErrorKind> {
+        Some(self.error.as_ref()?.kind)
+    }
+
     fn was_denied(&self) -> bool {
-        matches!(&self.error, Some(error) if error.kind == ActionErrorKind::Denied)
+        self.error_kind() == Some(ActionErrorKind::Denied)
     }
 
     /// Whether the action succeeded recently and may still take effect.

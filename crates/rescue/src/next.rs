@@ -119,7 +119,7 @@ pub(super) fn explain_unhealthy(view: &View, history: &RescueHistory) -> Option<
     // `PodNotRunning` also covers Pods that Kubernetes is still starting. If there is no other
     // cause, wait for those Pods.
     if (causes.iter()).all(|(check, _)| check.problem == Problem::PodNotRunning)
-        && let Some(blocker) = Blocker::slow_pods(&view.slow_servers())
+        && let Some(blocker) = Blocker::slow_pods(view, &view.slow_servers())
     {
         return Some(blocker);
     }

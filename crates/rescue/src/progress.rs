@@ -2,7 +2,7 @@
 //! otherwise as periodic lines.
 
 use super::commands::Archive;
-use convene_report::terminal::StatusLine;
+use convene_report::terminal::{StatusLine, print};
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ pub const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 /// How often to print a line when there is no terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
 /// The width of the bar, in characters.
-const BAR_WIDTH: u64 = 30;
+const BAR_WIDTH: usize = 30;
 const MEGABYTE: u64 = 1_000_000;
 
 pub struct SaveProgress<'a> {
@@ -29,7 +29,7 @@ impl<'a> SaveProgress<'a> {
         }
     }
 
-    pub fn show(&mut self, print: &dyn Fn(&str)) {
+    pub fn show(&mut self) {
         if self.archives.is_empty() {
             return;
         }
@@ -41,7 +41,7 @@ impl<'a> SaveProgress<'a> {
             self.bar = None;
             self.bar = Some(StatusLine::show(&line));
         } else if self.last_line_at.elapsed() >= LINE_INTERVAL {
-            print(&line);
+            print(line);
             self.last_line_at = Instant::now();
         }
     }
@@ -59,16 +59,11 @@ fn line(saved: u64, total: Option<u64>) -> String {
     let Some(total) = total.map(|total| total.max(saved).max(1)) else {
         return format!("   {megabytes} MB");
     };
-    let bar: String = (0..BAR_WIDTH)
-        .map(|column| {
-            if column < saved * BAR_WIDTH / total {
-                '#'
-            } else {
-                '.'
-            }
-        })
-        .collect();
-    format!("   [{bar}] {megabytes} of {} MB", total / MEGABYTE)
+    let bar = "#".repeat((saved * BAR_WIDTH as u64 / total) as usize);
+    format!(
+        "   [{bar:.<BAR_WIDTH$}] {megabytes} of {} MB",
+        total / MEGABYTE
+    )
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use super::{annotation, text};
 use convene_doctor::cluster::{RescueRecord, Server, View};
 use convene_doctor::collect::Collector;
 use convene_doctor::show;
-use convene_report::terminal::{fitted, wrapped};
+use convene_report::terminal::{fitted, print, wrapped};
 use convene_report::{Code, Failure, Reason};
 use k8s_openapi::jiff::Timestamp;
 use std::collections::BTreeSet;
@@ -42,17 +42,12 @@ struct Rescue<'a> {
     /// The local directory for saved data and other files of this run.
     directory: PathBuf,
     started: Instant,
-    print: &'a dyn Fn(&str),
 }
 
 /// Inspects the cluster and prints a plan, or executes it if the operator has confirmed.
-pub async fn rescue(
-    mut collector: Collector,
-    request: &RescueRequest,
-    print: &dyn Fn(&str),
-) -> Result<Code, Failure> {
+pub async fn rescue(mut collector: Collector, request: &RescueRequest) -> Result<Code, Failure> {
     if let Some(refusal) = request.restore.as_deref().and_then(snapshot_problem) {
-        print(&wrapped(&refusal, "    "));
+        print(wrapped(&refusal, "    "));
         return Ok(Code::NeedsOperator);
     }
     let (started, view) = (Instant::now(), collector.collect_for_rescue().await?);
@@ -62,10 +57,10 @@ pub async fn rescue(
     // A confirmed rescue prints the causes again if it stops.
     let may_finish =
         request.is_confirmed || is_healthy || matches!(decision, RescueDecision::Do(_));
-    print(&text::before_plan(&view, may_finish));
+    print(text::before_plan(&view, may_finish));
     check_lost_names(&view, &request.lost)?;
     for warning in text::about_earlier_run(&view, request, &history) {
-        print(&warning);
+        print(warning);
     }
     let time = view.now.strftime("%Y%m%d-%H%M%S");
     let mut rescue = Rescue {
@@ -75,14 +70,13 @@ pub async fn rescue(
         request,
         view,
         started,
-        print,
     };
     // With --yes, continue even on a healthy cluster if an earlier rescue left its annotation, so
     // that this run removes the annotation.
     if is_healthy && !(request.is_confirmed && rescue.view.rescue_record.is_some()) {
         print("Consul works: there is nothing to rescue.");
         if let Some(servers) = text::unscheduled_servers(&rescue.view) {
-            print(&fitted(&format!(
+            print(fitted(&format!(
                 "However, these servers still need a node: {servers}."
             )));
         }
@@ -97,10 +91,10 @@ pub async fn rescue(
         rescue.unlock(earlier_record).await;
     }
     for line in text::left_behind(&rescue.command_builder()) {
-        print(&line);
+        print(line);
     }
     if rescue.history.has_restored() && !matches!(result, Ok(Code::Success)) {
-        print(&fitted(text::RESTORED));
+        print(fitted(text::RESTORED));
     }
     result
 }
@@ -156,8 +150,10 @@ impl Rescue<'_> {
         let blocker = match plan(&self.view, self.request, &self.history) {
             Ok(steps) if steps.is_empty() => explain_unhealthy(&self.view, &self.history),
             Ok(steps) => {
-                self.show_steps(&steps);
-                (self.print)(&text::confirmation(&steps, &self.history));
+                for (number, step) in (1..).zip(&steps) {
+                    self.show_step(number, step);
+                }
+                print(text::confirmation(&steps, &self.history));
                 return Code::Negative;
             }
             Err(blocker) => Some(blocker),
@@ -165,17 +161,17 @@ impl Rescue<'_> {
         blocker.map_or(Code::Success, |blocker| self.report_blocker(&blocker))
     }
 
-    fn show_steps(&self, steps: &[RescueStep]) {
-        for (number, step) in (1..).zip(steps) {
-            let commands = self.command_builder().of(&step.action).unwrap_or_default();
-            (self.print)(&text::step(number, step, &commands));
-        }
+    /// Prints a step with its commands, and returns those commands.
+    fn show_step(&self, number: usize, step: &RescueStep) -> Vec<StepCommand> {
+        let commands = self.command_builder().of(&step.action).unwrap_or_default();
+        print(text::step(number, step, &commands));
+        commands
     }
 
     fn report_blocker(&self, blocker: &Blocker) -> Code {
-        (self.print)(&text::blocker(blocker));
+        print(text::blocker(blocker));
         if !blocker.manual_steps.is_empty() {
-            (self.print)(&text::manual_steps(
+            print(text::manual_steps(
                 &blocker.manual_steps,
                 &self.command_builder(),
             ));
@@ -198,13 +194,13 @@ impl Rescue<'_> {
                     if let Some(other) =
                         annotation::write(kube, &self.view.name, milestone, emptied).await?
                     {
-                        (self.print)(&text::other_rescue(&other));
+                        print(text::other_rescue(&other));
                         return Ok(Code::TryAgain);
                     }
                     let is_read_only = step.action.is_read_only();
                     self.run_step(step, &mut signals).await;
                     self.store_emptied().await;
-                    if self.history.is_disconnected() {
+                    if self.history.last_error_kind() == Some(ActionErrorKind::Disconnected) {
                         return Ok(self.report_disconnect());
                     }
                     // On a signal, stop here only if the step was read-only. After a change,
@@ -225,7 +221,7 @@ impl Rescue<'_> {
                 }
                 RescueDecision::Healthy => return self.finish(replicas_before).await,
                 RescueDecision::Stop(blocker) => {
-                    (self.print)(&text::after_stop(&self.view));
+                    print(text::after_stop(&self.view));
                     return Ok(self.report_blocker(&blocker));
                 }
             }
@@ -254,7 +250,7 @@ impl Rescue<'_> {
             Ok(())
         };
         if let Err(error) = result {
-            (self.print)(&fitted(&format!(
+            print(fitted(&format!(
                 "Could not release this rescue's lock, so other operators have to wait until it \
                  expires: {error}"
             )));
@@ -276,17 +272,17 @@ impl Rescue<'_> {
     }
 
     fn report_interrupt(&self) -> Code {
-        (self.print)("\nInterrupted. No change is partially applied.");
+        print("\nInterrupted. No change is partially applied.");
         if !self.history.has_restored() {
-            (self.print)("Run the same command to resume.");
+            print("Run the same command to resume.");
         }
         Code::TryAgain
     }
 
     fn report_disconnect(&self) -> Code {
-        (self.print)(&fitted(text::DISCONNECTED));
+        print(fitted(text::DISCONNECTED));
         if !self.history.has_restored() {
-            (self.print)("Run the same command to resume.");
+            print("Run the same command to resume.");
         }
         Code::Unavailable
     }
@@ -294,12 +290,7 @@ impl Rescue<'_> {
     /// Runs a step's commands, and records the result. After a failure, only cleanup commands run.
     /// A failed cleanup or GitOps pause fails the step only if the connection was lost.
     async fn run_step(&mut self, step: RescueStep, signals: &mut InterruptSignals) {
-        let commands = self.command_builder().of(&step.action).unwrap_or_default();
-        (self.print)(&text::step(
-            self.history.attempts.len() + 1,
-            &step,
-            &commands,
-        ));
+        let commands = self.show_step(self.history.attempts.len() + 1, &step);
         let mut step_error = commands.is_empty().then(|| {
             ActionError::from(io::Error::other(
                 "information required for this step is unavailable",
@@ -310,7 +301,7 @@ impl Rescue<'_> {
                 continue;
             }
             if let Err(error) = self.run_command(command, signals).await {
-                (self.print)(&wrapped(&format!("   failed: {}", error.message), "     "));
+                print(wrapped(&format!("   failed: {}", error.message), "     "));
                 let is_optional = matches!(
                     command,
                     StepCommand::PauseGitOps(_) | StepCommand::CleanUp(_)
@@ -367,13 +358,13 @@ impl Rescue<'_> {
         while !(command.is_read_only() && signals.was_received()) {
             tokio::select! {
                 result = &mut execution => return result,
-                () = sleep(REDRAW_INTERVAL) => progress.show(self.print),
+                () = sleep(REDRAW_INTERVAL) => progress.show(),
                 () = &mut hint_delay, if needs_hint => {
-                    (self.print)(&wrapped(text::SLOW_RESTORE_HINT, "   "));
+                    print(wrapped(text::SLOW_RESTORE_HINT, "   "));
                     needs_hint = false;
                 }
                 () = signals.next() => if !command.is_read_only() {
-                    (self.print)("   The rescue will stop when this step finishes.");
+                    print("   The rescue will stop when this step finishes.");
                 },
             }
         }
@@ -410,7 +401,7 @@ impl Rescue<'_> {
 
     fn print_with_elapsed(&self, text: &str) {
         let seconds = self.started.elapsed().as_secs();
-        (self.print)(&wrapped(&format!("{seconds:>4} s  {text}"), "        "));
+        print(wrapped(&format!("{seconds:>4} s  {text}"), "        "));
     }
 
     async fn finish(&self, replicas_before: usize) -> Result<Code, Failure> {
@@ -418,11 +409,11 @@ impl Rescue<'_> {
             annotation::remove(self.collector.kube(), &self.view).await?;
         }
         let (status, seconds) = (show::status(&self.view), self.started.elapsed().as_secs());
-        (self.print)(&format!(
+        print(format!(
             "\n{status}\nConsul works again, after {seconds} s."
         ));
         if let Some(advice) = text::prevention_advice(&self.command_builder(), replicas_before) {
-            (self.print)(&advice);
+            print(advice);
         }
         Ok(Code::Success)
     }

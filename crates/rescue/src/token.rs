@@ -1,7 +1,6 @@
 //! Tells the operator where to find an ACL token.
 
 use convene_doctor::cluster::View;
-use convene_doctor::kubectl::quoted;
 
 /// Asks for a management token, with the command that reads it if a known chart has stored one.
 pub fn token_advice(view: &View) -> String {
@@ -14,11 +13,8 @@ pub fn token_advice(view: &View) -> String {
         _ => return advice.to_owned(),
     };
     let get = ["get", "secret", &secret, "-o", "jsonpath={.data.token}"];
-    let arguments = view.kubectl.arguments(&get);
-    let arguments: Vec<_> = arguments.iter().map(|word| quoted(word)).collect();
     format!(
-        "{advice} The chart stores one in a Secret:\n   export CONSUL_HTTP_TOKEN=$(kubectl {} | \
-         base64 -d)",
-        arguments.join(" ")
+        "{advice} The chart stores one in a Secret:\n   export CONSUL_HTTP_TOKEN=$({} | base64 -d)",
+        view.kubectl.command_line(&get)
     )
 }

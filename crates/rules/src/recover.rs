@@ -25,17 +25,16 @@ pub fn all_met(results: &[Precondition]) -> bool {
         .all(|(_, result)| matches!(result, PreconditionResult::Met(_)))
 }
 
-/// Prints each precondition, and returns whether all are met.
-pub fn print_preconditions(results: &[Precondition], print: &impl Fn(String)) -> bool {
-    for (number, (precondition, result)) in (1..).zip(results) {
-        print(match result {
-            PreconditionResult::Met(evidence) => {
-                format!("{number}. {precondition}: yes, {evidence}")
-            }
-            PreconditionResult::Unmet(fix) => format!("{number}. {precondition}: NO, {fix}"),
-        });
-    }
-    all_met(results)
+/// Returns a numbered line for each precondition.
+pub fn describe(results: &[Precondition]) -> String {
+    (1..)
+        .zip(results)
+        .map(|(number, (name, result))| match result {
+            PreconditionResult::Met(evidence) => format!("{number}. {name}: yes, {evidence}"),
+            PreconditionResult::Unmet(fix) => format!("{number}. {name}: NO, {fix}"),
+        })
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
 /// Evaluates all preconditions, in the order in which they are printed.

@@ -1,11 +1,10 @@
 //! The cleanup rules that run once Consul accepts writes.
 
 use super::health::{SERF_FAILED, has_different_node_id, health_problems, replaced_voters};
-use super::situation::{RuleResult, Situation};
+use super::situation::{RuleResult, Situation, holds_for_majority};
 use super::start::can_restart;
 use crate::action::{Action, Blocker, Loss, Milestone, RescueStep};
 use crate::history::ActionErrorKind;
-use convene_consul::quorum::is_majority;
 use convene_doctor::checks::servers_not_tracking_leader;
 use convene_doctor::cluster::{View, Voter};
 
@@ -14,11 +13,10 @@ use convene_doctor::cluster::{View, Voter};
 fn can_remove_voter(view: &View, lost: &Voter) -> bool {
     let mut voters = view.voters();
     voters.retain(|voter| voter != lost);
-    let responding_voters = voters.iter().filter(|voter| {
+    holds_for_majority(&voters, |voter| {
         view.all_servers()
             .any(|server| server.reports_leader() && voter.reaches(server))
-    });
-    is_majority(responding_voters.count(), voters.len())
+    })
 }
 
 /// Removes what lost servers left behind: stale catalog entries that Consul's DNS would return,

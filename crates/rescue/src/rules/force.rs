@@ -21,7 +21,6 @@ use convene_doctor::cluster::loss::ServerData;
 use convene_doctor::cluster::{PodState, Server, Storage, Voter, names};
 use convene_doctor::kubectl::quoted;
 use convene_kubernetes::stateful_set::marker_name;
-use convene_report::sort::sort_by_key;
 use k8s_openapi::jiff::SignedDuration;
 use std::collections::BTreeSet;
 
@@ -48,11 +47,7 @@ pub fn force_leader(situation: &Situation) -> RuleResult {
     // If `chosen` is a non-voter with a copy of a voter's log, choose that voter instead.
     let original = servers_with_data.iter().find(|other| {
         is_non_voting_copy(situation, chosen, other)
-            && situation
-                .view
-                .voters_of(other)
-                .iter()
-                .any(|voter| voter.is(other))
+            && view.voters_of(other).iter().any(|voter| voter.is(other))
     });
     let chosen = original.map_or(chosen, |original| *original);
     let voters = view.voters_of(chosen);
@@ -85,12 +80,10 @@ pub fn force_leader(situation: &Situation) -> RuleResult {
         }
         None => true,
     });
-    let lost_voters: Vec<_> = lost_voters.collect();
-    lost.extend(
-        lost_voters
-            .into_iter()
-            .filter_map(|voter| voter.identifiers().next()),
-    );
+    let lost_voters: Vec<_> = lost_voters
+        .filter_map(|voter| voter.identifiers().next())
+        .collect();
+    lost.extend(lost_voters);
     let voters_with_data = voters
         .iter()
         .filter(|voter| situation.data_of_voter(voter) == ServerData::Present)
@@ -265,9 +258,7 @@ fn fence_others(situation: &Situation, chosen: &Server) -> RuleResult {
     }
     // A fenced server restarts empty, and then votes for any candidate. Fence the oldest data
     // first, so that a server with an older log cannot win those votes.
-    sort_by_key(&mut others, |server| {
-        (server.last_log().is_none(), server.last_log())
-    });
+    others.sort_by_key(|server| (server.last_log().is_none(), server.last_log()));
     let mut steps = Vec::new();
     for server in others {
         match fence(situation, server)? {

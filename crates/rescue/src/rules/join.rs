@@ -1,14 +1,12 @@
 //! Rules that reconnect servers in separate gossip pools, and fix mismatched gossip keys.
 
-use super::situation::{RuleResult, Situation, server_names};
+use super::situation::{RuleResult, Situation, holds_for_majority, server_names};
 use super::start::can_restart;
 use crate::action::{Action, Blocker, Loss};
 use crate::history::ActionErrorKind;
-use convene_consul::quorum::is_majority;
 use convene_doctor::checks::{KeySplit, Problem, is_found, servers_that_missed_key_rotation};
 use convene_doctor::cluster::loss::ServerData;
 use convene_doctor::cluster::{Server, View, names};
-use convene_report::sort::sort_by_key;
 use std::cmp::Reverse;
 
 /// Moves aside a gossip key that is no longer configured. Consul keeps using its keyring file after
@@ -125,12 +123,7 @@ pub fn join(situation: &Situation) -> RuleResult {
         String::new()
     };
     let servers = server_names(joining);
-    let last_error = situation
-        .history
-        .attempts
-        .last()
-        .and_then(|attempt| attempt.error.as_ref());
-    let was_key_rejected = last_error.is_some_and(|error| error.kind == ActionErrorKind::GossipKey);
+    let was_key_rejected = situation.history.last_error_kind() == Some(ActionErrorKind::GossipKey);
     // Keys can only be shared if every agent already has a keyring.
     let step = if was_key_rejected && KeySplit::of(view).is_none() {
         let with = hub.name.clone();
@@ -153,7 +146,7 @@ fn safe_to_join<'a>(view: &'a View, hub: &'a Server, isolated: &[&'a Server]) ->
         return isolated.to_vec();
     }
     let mut newest_first = isolated.to_vec();
-    sort_by_key(&mut newest_first, |server| Reverse(server.last_log()));
+    newest_first.sort_by_key(|server| Reverse(server.last_log()));
     let mut joining = Vec::new();
     for server in newest_first {
         joining.push(server);
@@ -161,7 +154,7 @@ fn safe_to_join<'a>(view: &'a View, hub: &'a Server, isolated: &[&'a Server]) ->
             joining.pop();
         }
     }
-    sort_by_key(&mut joining, |server| server.ordinal);
+    joining.sort_by_key(|server| server.ordinal);
     joining
 }
 
@@ -179,11 +172,9 @@ fn merged_pool<'a>(view: &'a View, hub: &Server, joining: &[&Server]) -> Vec<&'a
 
 /// Whether `servers` include a majority of the voters.
 fn has_majority(view: &View, servers: &[&Server]) -> bool {
-    let voters = view.voters();
-    let present_voters = voters
-        .iter()
-        .filter(|voter| servers.iter().any(|server| voter.is(server)));
-    is_majority(present_voters.count(), voters.len())
+    holds_for_majority(&view.voters(), |voter| {
+        servers.iter().any(|server| voter.is(server))
+    })
 }
 
 /// Whether any of the servers could win an election despite having an older log than `hub`.
@@ -192,14 +183,12 @@ fn can_older_log_win(view: &View, hub: &Server, servers: &[&Server]) -> bool {
         .iter()
         .filter(|server| server.last_log().is_some() && server.last_log() < hub.last_log());
     older_servers.any(|candidate| {
-        let voters = view.voters_of(candidate);
-        let votes = voters.iter().filter(|voter| {
+        holds_for_majority(&view.voters_of(candidate), |voter| {
             servers.iter().any(|server| {
                 voter.is(server) && server.last_log() <= candidate.last_log()
                     || server.is_empty() && voter.reaches(server)
             })
-        });
-        is_majority(votes.count(), voters.len())
+        })
     })
 }
 

@@ -51,9 +51,7 @@ pub fn roll_back(situation: &Situation) -> RuleResult {
         "unavailable since the StatefulSet was changed: {}",
         names(updated_servers.iter().copied())
     );
-    let mut slow_servers = updated_servers.clone();
-    slow_servers.retain(|server| view.is_slow_to_start(server));
-    if let Some(blocker) = Blocker::slow_pods(&slow_servers) {
+    if let Some(blocker) = Blocker::slow_pods(view, &updated_servers) {
         return Err(blocker);
     }
     let had_time_to_join = updated_servers.iter().all(|server| {

@@ -109,10 +109,9 @@ impl<'a> Situation<'a> {
 
     /// Whether the voters that are running with their data form a quorum.
     pub fn has_majority(&self, voters: &[Voter]) -> bool {
-        let present_voters = voters
-            .iter()
-            .filter(|voter| self.data_of_voter(voter) == ServerData::Present);
-        is_majority(present_voters.count(), voters.len())
+        holds_for_majority(voters, |voter| {
+            self.data_of_voter(voter) == ServerData::Present
+        })
     }
 
     /// Marks a step that starts servers as possibly losing writes, because those servers will take
@@ -170,9 +169,7 @@ impl<'a> Situation<'a> {
             .into_iter()
             .filter(|server| self.data(server) == ServerData::Unknown)
             .collect();
-        let mut slow_servers = unknown_servers.clone();
-        slow_servers.retain(|server| self.view.is_slow_to_start(server));
-        if let Some(blocker) = Blocker::slow_pods(&slow_servers) {
+        if let Some(blocker) = Blocker::slow_pods(self.view, &unknown_servers) {
             return Err(blocker);
         }
         let starting_names = names(
@@ -230,6 +227,12 @@ impl<'a> Situation<'a> {
             Some(_) => blocker.with_timeout(SignedDuration::from_secs(60), Needs::Connectivity),
         })
     }
+}
+
+/// Whether `condition` holds for a majority of `voters`.
+pub fn holds_for_majority(voters: &[Voter], condition: impl Fn(&Voter) -> bool) -> bool {
+    let count = voters.iter().filter(|voter| condition(voter)).count();
+    is_majority(count, voters.len())
 }
 
 /// Collects the servers' names for use in an action.

@@ -46,7 +46,7 @@ fn assert_unmet(facts: &RecoveryFacts, expected: &[&str]) {
         .map(|(name, _)| *name)
         .collect();
     assert_eq!(unmet, expected, "{results:?}");
-    assert_eq!(print_preconditions(&results, &drop), expected.is_empty());
+    assert_eq!(all_met(&results), expected.is_empty());
 }
 
 #[test]
