@@ -12,9 +12,9 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::process::{Output, Stdio};
 use std::time::Duration;
-use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::net::TcpListener;
-use tokio::process::Command;
+use tokio::process::{Child, ChildStdout, Command};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
@@ -74,6 +74,12 @@ impl Kubectl {
         arguments
     }
 
+    /// Formats `kubectl` with [these arguments](Self::arguments) for pasting into a shell.
+    pub fn command_line(&self, words: &[&str]) -> String {
+        let arguments: Vec<_> = self.arguments(words).iter().map(|it| quoted(it)).collect();
+        format!("kubectl {}", arguments.join(" "))
+    }
+
     /// Returns the arguments that run a script in a container.
     pub fn shell(&self, pod: &str, container: &str, script: &str) -> Vec<String> {
         self.arguments(&["exec", pod, "-c", container, "--", "sh", "-c", script])
@@ -87,21 +93,13 @@ impl Kubectl {
     /// Opens a tunnel with `kubectl port-forward`. It reaches listeners on 127.0.0.1 or on all
     /// addresses, and needs no tools in the container.
     pub async fn forward(&self, pod: &str, port: u16) -> io::Result<Tunnel> {
-        let mut child = Command::new("sh")
-            .args(["-c", RUN_UNTIL_EOF, "sh"])
-            .args(self.arguments(&[
-                "port-forward",
-                "--address=127.0.0.1",
-                pod,
-                &format!(":{port}"),
-            ]))
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .process_group(0)
-            .spawn()?;
-        let stdout = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
-        let mut lines = BufReader::new(stdout).lines();
+        let arguments = self.arguments(&[
+            "port-forward",
+            "--address=127.0.0.1",
+            pod,
+            &format!(":{port}"),
+        ]);
+        let (mut child, mut lines) = spawn_script(RUN_UNTIL_EOF, &arguments)?;
         // kubectl's first line has the local address: "Forwarding from 127.0.0.1:40123 -> 8500".
         let line = timeout(CONNECT_TIMEOUT, lines.next_line()).await??;
         let Some(address) =
@@ -145,6 +143,23 @@ impl Kubectl {
         });
         Ok(Tunnel { address, task })
     }
+}
+
+/// Starts a shell script in its own process group. Returns the shell and the lines of its stdout.
+fn spawn_script(
+    script: &str,
+    arguments: &[String],
+) -> io::Result<(Child, Lines<BufReader<ChildStdout>>)> {
+    let mut shell = Command::new("sh")
+        .args(["-c", script, "sh"])
+        .args(arguments)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .process_group(0)
+        .spawn()?;
+    let stdout = shell.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
+    Ok((shell, BufReader::new(stdout).lines()))
 }
 
 /// Whether `kubectl delete` supports `--interactive`. Older versions reject the flag.

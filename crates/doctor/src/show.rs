@@ -61,11 +61,7 @@ pub fn status(view: &View) -> String {
 fn headline(view: &View) -> (Style, Vec<String>) {
     match view.reported_writes() {
         WriteAvailability::Accepted => {
-            let local_voters = view
-                .servers
-                .iter()
-                .filter(|server| view.votes(server))
-                .count();
+            let local_voters = view.servers_where(|server| view.votes(server)).len();
             let tolerance = match view.failure_tolerance() {
                 Some(0) => "tolerates no failure".to_owned(),
                 Some(1) => "tolerates 1 failure".to_owned(),
@@ -181,7 +177,7 @@ fn kv_entry_count(server: &Server) -> Option<usize> {
 /// The version of Consul, from gossip or else from the image.
 fn version<'a>(view: &View, server: &'a Server) -> Option<&'a str> {
     server.version().or_else(|| {
-        let mut containers = server.pod.as_ref()?.spec.as_ref()?.containers.iter();
+        let mut containers = server.pod_spec()?.containers.iter();
         Image::of(containers.find(|container| container.name == view.objects.container().name)?).tag
     })
 }

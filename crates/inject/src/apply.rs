@@ -17,7 +17,7 @@ use crate::values::{
 };
 use convene_kubernetes::pod::REACHABLE;
 use convene_pod::Image;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use zones::spread_across_zones;
 
 /// The environment variable with the grace period, which convene falls back on if the Kubernetes
@@ -52,10 +52,7 @@ pub fn apply(plan: &Plan, manifest: &mut Manifest, position: Position) -> Applie
         patch_stateful_set(plan, set);
         applied.set = set.clone();
     }
-    for position in manifest.positions() {
-        let Some(object) = manifest.get_mut(position) else {
-            continue;
-        };
+    for object in manifest.objects_mut() {
         let before = object.clone();
         if let Some(why) = others::update(plan, &applied.set, object) {
             let after = object.clone();
@@ -92,7 +89,7 @@ fn record_choices(plan: &Plan, set: &mut Value) {
     } else if set["metadata"]["annotations"][POD_SERVICES] == "false" {
         let annotations = object_at(set, &ANNOTATIONS);
         remove(annotations, POD_SERVICES);
-        if annotations.as_object().is_some_and(Map::is_empty) {
+        if *annotations == json!({}) {
             remove(&mut set["metadata"], "annotations");
         }
     }

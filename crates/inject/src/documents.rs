@@ -72,8 +72,8 @@ impl Manifest {
         self.documents.iter().flat_map(Document::objects)
     }
 
-    fn get(&self, (document, item): Position) -> Option<&Value> {
-        self.documents.get(document)?.objects().get(item)
+    pub fn objects_mut(&mut self) -> impl Iterator<Item = &mut Value> {
+        self.documents.iter_mut().flat_map(Document::objects_mut)
     }
 
     pub fn get_mut(&mut self, (document, item): Position) -> Option<&mut Value> {
@@ -85,13 +85,8 @@ impl Manifest {
 
     /// Returns the object with the same kind, name and namespace as `object`.
     pub fn find(&mut self, object: &Value) -> Option<&mut Value> {
-        let positions = self.positions().into_iter();
-        let mut matches = positions.filter(|position| {
-            self.get(*position)
-                .is_some_and(|other| is_same_object(other, object))
-        });
-        let position = matches.next()?;
-        self.get_mut(position)
+        self.objects_mut()
+            .find(|other| is_same_object(other, object))
     }
 
     /// Removes and returns the object that [`Self::find`] finds. It leaves a null until the

@@ -23,8 +23,8 @@ use crate::values::name;
 use crate::version;
 use binary::Binary;
 use convene_consul::Version;
-use convene_pod::checks::{data_in_image_volume, may_wait_for_dns};
-use convene_pod::{DataVolumes, Form, Image};
+use convene_pod::checks::{keeps_raft_log, may_wait_for_dns};
+use convene_pod::{Form, Image};
 use convene_report::{Failure, Reason};
 use failover::FastFailover;
 use init_container::InitContainer;
@@ -213,8 +213,7 @@ fn reject_data_loss(servers: &Servers) -> Result<(), Failure> {
     let agent = &servers.agent;
     let has_peers =
         !servers.is_single_server() || agent.config.number("bootstrap_expect") > Some(1);
-    let is_persistent = DataVolumes::of(agent, &servers.objects.spec).keeps_raft_log()
-        && data_in_image_volume(agent).is_none();
+    let is_persistent = keeps_raft_log(agent, &servers.objects.spec);
     if agent.form != Form::Plain || has_peers || is_persistent {
         return Ok(());
     }

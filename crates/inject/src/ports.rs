@@ -4,18 +4,16 @@
 //! unused port on a ClusterIP Service is harmless, whereas a missing one cuts a server off.
 
 use crate::template::{TEMPLATE_SERVICE, template};
+use crate::values::items;
 use convene_consul::config::{AgentConfig, ports};
 use serde_json::{Value, json};
 
 /// Returns the default ports, followed by any others that `configs` set.
 pub fn service_ports(configs: &[AgentConfig]) -> Vec<Value> {
-    let defaults = template("Service", TEMPLATE_SERVICE)["spec"]["ports"]
-        .as_array()
-        .into_iter()
-        .flatten();
-    let mut ports: Vec<Value> = defaults.clone().cloned().collect();
+    let defaults = &template("Service", TEMPLATE_SERVICE)["spec"]["ports"];
+    let mut ports: Vec<Value> = items(defaults).cloned().collect();
     for config in configs {
-        for default in defaults.clone() {
+        for default in items(defaults) {
             if let Some(number) = config.port(&config_key(default)) {
                 let mut port = default.clone();
                 port["port"] = json!(number);

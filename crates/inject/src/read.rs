@@ -14,7 +14,7 @@ use convene_kubernetes::pod::REACHABLE;
 use convene_pod::budget::selects_pod;
 use convene_pod::discovery::{pod_labels, selects};
 use convene_pod::signals::ignores_sigterm;
-use convene_pod::volumes::mounts;
+use convene_pod::volumes::{claim_template_names, mounts};
 use convene_pod::{Agent, Form, running_containers};
 use convene_report::{Failure, Reason};
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -157,19 +157,20 @@ impl<'a> Servers<'a> {
     }
 
     pub fn uses_host_network(&self) -> bool {
-        self.set["spec"]["template"]["spec"]["hostNetwork"] == true
+        self.pod()["hostNetwork"] == true
     }
 
-    /// Returns the object with this kind and name in the StatefulSet's namespace. An object without
-    /// a namespace may be applied to any.
-    pub fn sibling(&self, kind: &str, object_name: &str) -> Option<&Value> {
-        let namespace = &self.set["metadata"]["namespace"];
-        self.manifest.iter().find(|object| {
-            let other = &object["metadata"]["namespace"];
-            object["kind"] == kind
-                && name(object) == object_name
-                && (other == namespace || other.is_null() || namespace.is_null())
-        })
+    /// Returns the objects of this kind in the StatefulSet's namespace. An object without a
+    /// namespace may be applied to any.
+    pub fn siblings(&self, kind: &str) -> impl Iterator<Item = &'a Value> {
+        self.manifest
+            .iter()
+            .filter(move |object| object["kind"] == kind && may_share_namespace(object, self.set))
+    }
+
+    pub fn sibling(&self, kind: &str, object_name: &str) -> Option<&'a Value> {
+        self.siblings(kind)
+            .find(|object| name(object) == object_name)
     }
 
     pub fn replicas(&self) -> usize {
@@ -198,11 +199,8 @@ impl<'a> Servers<'a> {
 
     /// Returns the PodDisruptionBudget that the manifest has for the servers.
     pub fn own_budget(&self) -> Option<&Value> {
-        self.manifest.iter().find(|object| {
-            object["kind"] == "PodDisruptionBudget"
-                && may_share_namespace(object, self.set)
-                && self.has_pod_matching(&object["spec"]["selector"])
-        })
+        self.siblings("PodDisruptionBudget")
+            .find(|budget| self.has_pod_matching(&budget["spec"]["selector"]))
     }
 
     /// Whether a label selector matches at least one server, perhaps by the name of its Pod.
@@ -220,16 +218,14 @@ impl<'a> Servers<'a> {
     }
 
     /// Returns the names of the `volumeClaimTemplates` that the agent's container mounts.
-    pub fn claim_templates(&self) -> Vec<&str> {
-        let templates = self.objects.spec.volume_claim_templates.iter().flatten();
-        templates
-            .filter_map(|template| template.metadata.name.as_deref())
-            .filter(|name| {
-                mounts(self.agent.container)
-                    .iter()
-                    .any(|mount| mount.name == *name)
-            })
-            .collect()
+    pub fn claim_templates(&self) -> Vec<String> {
+        let mut names = claim_template_names(&self.objects.spec);
+        names.retain(|name| {
+            mounts(self.agent.container)
+                .iter()
+                .any(|it| it.name == *name)
+        });
+        names
     }
 
     pub fn declines_services(&self) -> bool {

@@ -118,7 +118,7 @@ pub fn upsert(object: &mut Value, list_key: &str, new_item: Value) {
     let existing = items_mut(object, list_key).find(|item| item["name"] == new_item["name"]);
     match existing {
         Some(item) => *item = new_item,
-        None => add_if_missing(object, list_key, new_item),
+        None => push(object, list_key, new_item),
     }
 }
 

@@ -71,7 +71,7 @@ pub struct Agent<'a> {
     /// The texts from which the unknown part of the configuration may come: scripts, environment
     /// variables and templates, without their comments. Empty if `has_all_config`.
     pub possible_sources: Vec<String>,
-    environment: Environment,
+    pub(crate) environment: Environment,
     config_maps: &'a [ConfigMap],
 }
 
@@ -105,7 +105,7 @@ impl<'a> Agent<'a> {
 
     fn detect_form(&self) -> Form {
         if self.command.calls_convene("run") {
-            return if self.is_exec() {
+            return if self.switch("exec") == Setting::Is(true) {
                 Form::Exec
             } else {
                 Form::Run
@@ -151,11 +151,6 @@ impl<'a> Agent<'a> {
     /// Returns the value of an environment variable. An unknown value starts with `$`.
     pub fn variable(&self, name: &str) -> Option<String> {
         self.environment.get(name)
-    }
-
-    /// Replaces each `$(NAME)` in `text` whose value the manifest shows.
-    pub(crate) fn expand(&self, text: &str) -> String {
-        self.environment.expand(text)
     }
 
     /// Whether `envFrom` may set environment variables that the manifest does not show.
@@ -235,14 +230,17 @@ impl<'a> Agent<'a> {
             || calls.iter().any(|(program, _)| program.is_none())
     }
 
+    /// Returns the `runAsUser` of the container, or else of the Pod.
+    pub fn configured_user(&self) -> Option<i64> {
+        (self.container.security_context.as_ref())
+            .and_then(|context| context.run_as_user)
+            .or_else(|| self.pod.security_context.as_ref()?.run_as_user)
+    }
+
     /// Returns the ID of the user that the container's program runs as, if it is known.
     pub fn user(&self) -> Option<i64> {
-        let own_context = self.container.security_context.as_ref();
-        let configured = own_context
-            .and_then(|context| context.run_as_user)
-            .or_else(|| self.pod.security_context.as_ref()?.run_as_user);
-        if configured.is_some() {
-            return configured;
+        if let Some(user) = self.configured_user() {
+            return Some(user);
         }
         if self.command.runs_init() && !self.command.has_inline_script() {
             return Some(IMAGE_USER);

@@ -19,7 +19,6 @@ use crate::agent::{Agent, Form};
 use crate::command::CommandLine;
 use crate::data::DataVolumes;
 use crate::discovery::{DiscoveryService, is_headless, publishes_not_ready};
-use crate::image::Image;
 use crate::volumes::{locate, mount_at};
 use convene_consul::config::DEFAULT_DATA_DIR;
 use convene_consul::quorum::is_majority;
@@ -124,12 +123,15 @@ fn node_id_not_persistent(agent: &Agent, volumes: &DataVolumes) -> Option<Mistak
     })
 }
 
+/// Whether the Raft log outlives the Pod with every container runtime.
+pub fn keeps_raft_log(agent: &Agent, stateful_set: &StatefulSetSpec) -> bool {
+    DataVolumes::of(agent, stateful_set).keeps_raft_log() && data_in_image_volume(agent).is_none()
+}
+
 /// Applies the rule of [`data_not_persistent`] to an existing Pod, which keeps its own volumes when
 /// the StatefulSet's template changes.
 pub fn pod_without_volume(agent: &Agent) -> Option<Mistake> {
-    let is_persistent = DataVolumes::of(agent, &StatefulSetSpec::default()).keeps_raft_log()
-        && data_in_image_volume(agent).is_none();
-    (!is_persistent).then(|| {
+    (!keeps_raft_log(agent, &StatefulSetSpec::default())).then(|| {
         Mistake::new(
             Problem::DataNotPersistent,
             "the Pod does not have its data on the StatefulSet's persistent volume yet",
@@ -147,8 +149,7 @@ pub fn pod_without_volume(agent: &Agent) -> Option<Mistake> {
 pub fn data_in_image_volume(agent: &Agent) -> Option<Mistake> {
     let raft_dir = Path::new(agent.data_dir.as_ref()?).join("raft");
     let mount = mount_at(agent.container, &raft_dir)?;
-    let declares_volume = Image::of(agent.container).is_named_consul() && !agent.is_bitnami();
-    if !declares_volume
+    if !agent.has_consul_defaults()
         || !raft_dir.starts_with(DEFAULT_DATA_DIR)
         || Path::new(&mount.mount_path).starts_with(DEFAULT_DATA_DIR)
     {

@@ -1,9 +1,7 @@
 //! Decides which volumes hold an agent's data.
 
 use crate::agent::{Agent, agent_container, runs_consul};
-use crate::volumes::{
-    claim_template_names, is_templated, is_temporary, mount_at, mounts, volume_of,
-};
+use crate::volumes::{claim_template_names, is_temporary, mount_at, mounts, volume_of};
 use convene_consul::config::DEFAULT_DATA_DIR;
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
 use k8s_openapi::api::core::v1::{Container, PodSpec, Volume, VolumeMount};
@@ -63,8 +61,9 @@ impl<'a> DataVolumes<'a> {
         stateful_set: &StatefulSetSpec,
         data_dir: Option<&Path>,
     ) -> Self {
+        let templates = claim_template_names(stateful_set);
         let resolve = |mount: &'a VolumeMount| {
-            let volume = if is_templated(stateful_set, mount) {
+            let volume = if templates.contains(&mount.name) {
                 None
             } else {
                 Some(volume_of(pod, mount)?)

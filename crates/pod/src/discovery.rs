@@ -68,6 +68,20 @@ pub fn is_headless(service: &Service) -> bool {
     spec.and_then(|spec| spec.cluster_ip.as_deref()) == Some("None")
 }
 
+/// Returns the hosts in a discovery source or a join address. They may contain variables.
+pub fn hosts(source: &str) -> impl Iterator<Item = &str> {
+    let list = ["dns:", "srv:", "static:"]
+        .iter()
+        .find_map(|kind| source.strip_prefix(kind));
+    list.unwrap_or(source).split(',')
+}
+
+/// Whether `name` is that of a Pod of this StatefulSet.
+pub fn is_pod_of(stateful_set: &str, name: &str) -> bool {
+    name.rsplit_once('-')
+        .is_some_and(|(set, ordinal)| set == stateful_set && ordinal.parse::<u32>().is_ok())
+}
+
 /// A Service through which the servers find each other.
 pub struct DiscoveryService {
     pub name: String,
@@ -88,25 +102,15 @@ impl DiscoveryService {
         let sources = agent.sources();
         let governing_service = stateful_set.service_name.as_deref();
         let labels = pod_labels(stateful_set);
-        let is_pod = |label: &str| {
-            label
-                .rsplit_once('-')
-                .is_some_and(|(set, ordinal)| set == set_name && ordinal.parse::<u32>().is_ok())
-        };
         let named = sources
             .iter()
             // Cloud auto-join strings and Pod selectors contain no hostnames.
             .filter(|it| !it.contains('=') && !matches!(it.parse(), Ok(Source::Pods(_))))
-            .flat_map(|source| {
-                let hosts = ["dns:", "srv:", "static:"]
-                    .iter()
-                    .find_map(|kind| source.strip_prefix(kind));
-                hosts.unwrap_or(source).split(',')
-            })
+            .flat_map(|source| hosts(source))
             // A name is `[POD.]SERVICE[.NAMESPACE…]`, after the `_port._protocol` of an SRV name.
             .filter_map(|name| {
                 name.split(['.', ':'])
-                    .find(|label| !label.starts_with('_') && !is_pod(label))
+                    .find(|label| !label.starts_with('_') && !is_pod_of(set_name, label))
             })
             // A Service that selects other Pods may belong to another StatefulSet of the cluster.
             .find(|name| {

@@ -80,12 +80,6 @@ pub fn claim_template_names(stateful_set: &StatefulSetSpec) -> Vec<String> {
         .collect()
 }
 
-/// Whether a mount's volume comes from one of the `volumeClaimTemplates`.
-pub(crate) fn is_templated(stateful_set: &StatefulSetSpec, mount: &VolumeMount) -> bool {
-    let mut templates = stateful_set.volume_claim_templates.iter().flatten();
-    templates.any(|template| template.metadata.name.as_ref() == Some(&mount.name))
-}
-
 /// Whether a volume is deleted with its Pod. A volume without a source is an `emptyDir`.
 pub(crate) fn is_temporary(volume: &Volume) -> bool {
     let volume = json!(volume);

@@ -115,8 +115,8 @@ impl Settings {
             .filter(|path| path.starts_with('/'))
     }
 
-    /// Returns `--data-dir` for a command of convene, whose earlier versions find the directory
-    /// only while the agent runs. A guess or a relative path would override that search.
+    /// Returns `--data-dir` for a command of convene. A guess or a relative path would override
+    /// that command's own search.
     pub fn data_dir_flag(&self) -> Option<String> {
         Some(format!("--data-dir={}", self.absolute_data_dir()?))
     }

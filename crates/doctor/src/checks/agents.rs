@@ -124,10 +124,9 @@ pub fn writes_hang(view: &View) -> Option<Finding> {
 pub fn servers_not_tracking_leader(view: &View) -> Vec<&Server> {
     // Skip servers that have just started: they can hear from the leader through Raft before they
     // learn about it through gossip.
-    (view.servers.iter())
-        .filter(|server| server.is_leader_untracked())
-        .filter(|server| server.started.is_none_or(|time| !view.is_recent(time)))
-        .collect()
+    view.servers_where(|server| {
+        server.is_leader_untracked() && server.started.is_none_or(|time| !view.is_recent(time))
+    })
 }
 
 pub fn leader_not_tracked(view: &View) -> Option<Finding> {
@@ -136,9 +135,6 @@ pub fn leader_not_tracked(view: &View) -> Option<Finding> {
     if servers.is_empty() {
         return None;
     }
-    let objects: Vec<_> = (servers.iter())
-        .map(|server| format!("pod/{}", server.name))
-        .collect();
     let lacks_leader_in_gossip = |server: &&Server| server.lists_as_alive(leader) == Some(false);
     let (details, fix) = if servers.iter().any(lacks_leader_in_gossip) {
         (
@@ -157,7 +153,7 @@ pub fn leader_not_tracked(view: &View) -> Option<Finding> {
             commands::delete_pods(view, &servers),
         )
     };
-    Some(Finding::new(objects.join(" "), details, fix))
+    Some(Finding::for_pods(&servers, details, fix))
 }
 
 pub fn not_bootstrapped(view: &View) -> Option<Finding> {
@@ -311,11 +307,11 @@ pub fn dead_non_voter(view: &View) -> Option<Finding> {
         .raft
         .iter()
         .flatten()
-        .filter(|peer| !peer.voter)
         .filter(|peer| {
-            alive_members
-                .iter()
-                .all(|member| member.tags.get("id") != Some(&peer.id))
+            !peer.voter
+                && alive_members
+                    .iter()
+                    .all(|member| member.tags.get("id") != Some(&peer.id))
         })
         .map(|peer| (peer.address.as_str(), commands::remove_peer(view, &peer.id)))
         .unzip();
@@ -352,10 +348,8 @@ pub fn voter_missing(view: &View) -> Option<Finding> {
 /// nor a quickly replaced Pod causes. A server that has just started may still be joining.
 fn pruned_servers(view: &View) -> Option<Finding> {
     let leader = view.leader()?;
-    let (members, raft) = (
-        leader.agent.get()?.members.as_ref()?,
-        &leader.agent.get()?.peers,
-    );
+    let agent = leader.agent.get()?;
+    let (members, raft) = (agent.members.as_ref()?, &agent.peers);
     Finding::per_server(view, "pod", |server| {
         let is_pruned = server.has_data()
             && server.started.is_some_and(|time| !view.is_recent(time))
@@ -430,13 +424,10 @@ pub fn consul_too_old(view: &View) -> Option<Finding> {
 
 /// Finds a Consul version with the idle connection bug, unless the workaround is configured.
 pub fn writes_fail(view: &View) -> Option<Finding> {
-    let runtime_config = view
-        .agents()
-        .flat_map(|(_, agent)| &agent.runtime_config)
-        .find(|runtime_config| {
-            IDLE_CONNECTION_BUG_VERSIONS.contains(&runtime_config.version.as_str())
-                && runtime_config.handshake_timeout != "0s"
-        })?;
+    let runtime_config = view.runtime_configs().find(|runtime_config| {
+        IDLE_CONNECTION_BUG_VERSIONS.contains(&runtime_config.version.as_str())
+            && runtime_config.handshake_timeout != "0s"
+    })?;
     let details = format!(
         "Consul {} closes idle connections between agents after {}",
         runtime_config.version, runtime_config.handshake_timeout
@@ -452,8 +443,8 @@ pub fn writes_fail(view: &View) -> Option<Finding> {
 /// is meant to preserve the applications' locks while a server restarts. But any member can declare
 /// a server failed for the whole pool, so the clients' shorter timeout applies.
 pub fn locks_with_clients(view: &View) -> Option<Finding> {
-    let mut configs = view.agents().flat_map(|(_, agent)| &agent.runtime_config);
-    configs.find(|config| config.suspicion_mult > Some(DEFAULT_SUSPICION_MULT))?;
+    view.runtime_configs()
+        .find(|config| config.suspicion_mult > Some(DEFAULT_SUSPICION_MULT))?;
     let client_count = client_count(view).filter(|count| *count > 0)?;
     let fix = "connect the applications that hold locks to a client agent, or create their \
                sessions with \"NodeChecks\": []. Then remove suspicion_mult, or components/locks: \

@@ -7,7 +7,7 @@ use super::wiring::diagnosed_by_servers;
 use crate::cluster::{Server, View, names};
 use convene_consul::log::{LogPattern, sender_ip};
 use convene_network::certificate::{CA_EXPIRY_WARNING, REISSUE_COMMAND, REISSUE_PRECAUTION};
-use convene_pod::volumes::mount_at;
+use convene_pod::volumes::{mount_at, volume_of};
 use convene_report::{Advice, Reason, advice};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeSet;
@@ -193,14 +193,10 @@ fn create_certificate_command(view: &View) -> Advice {
 /// Returns the servers whose certificates may be invalid: those with an expired certificate or
 /// without a leader, or else all servers.
 fn servers_with_suspect_certificate(view: &View) -> Vec<&Server> {
-    let suspects: Vec<_> = view
-        .servers
-        .iter()
-        .filter(|server| {
-            let expiry = server.disk.get().and_then(|disk| disk.certificate_expiry);
-            !server.reports_leader() || expiry.is_some_and(|expiry| expiry < view.now)
-        })
-        .collect();
+    let suspects = view.servers_where(|server| {
+        let expiry = server.disk.get().and_then(|disk| disk.certificate_expiry);
+        !server.reports_leader() || expiry.is_some_and(|expiry| expiry < view.now)
+    });
     if suspects.is_empty() {
         return view.servers.iter().collect();
     }
@@ -221,21 +217,12 @@ fn certificate_locations(view: &View, servers: &[&Server]) -> String {
 /// Describes where a server's certificate is stored: its file, and its Secret if any.
 fn certificate_location(view: &View, server: &Server) -> Option<String> {
     let file = certificate_file(server)?;
-    let secret = view
-        .objects
-        .container()
-        .volume_mounts
-        .iter()
-        .flatten()
-        .filter(|mount| file.starts_with(Path::new(&mount.mount_path)))
-        .find_map(|mount| {
-            let mut volumes = view.objects.pod_spec().volumes.iter().flatten();
-            volumes
-                .find(|volume| volume.name == mount.name)?
-                .secret
-                .clone()?
-                .secret_name
-        });
+    let secret = mount_at(view.objects.container(), file).and_then(|mount| {
+        volume_of(view.objects.pod_spec(), mount)?
+            .secret
+            .clone()?
+            .secret_name
+    });
     let secret = secret.map(|name| format!(" of the Secret {name}"));
     Some(format!(
         "the file {}{}",

@@ -210,6 +210,12 @@ impl Finding {
         Self::new(view.stateful_set_ref(), details, fix)
     }
 
+    /// Returns one finding about the Pods of these servers.
+    pub(super) fn for_pods(servers: &[&Server], details: impl Into<String>, fix: Advice) -> Self {
+        let pods = servers.iter().map(|server| format!("pod/{}", server.name));
+        Self::new(Vec::from_iter(pods).join(" "), details, fix)
+    }
+
     /// Runs `find_problem` for each server, and merges the `(details, fix)` pairs that it returns.
     /// The objects are `{kind}/{server name}`, such as `pod/consul-server-0`.
     pub(super) fn per_server(

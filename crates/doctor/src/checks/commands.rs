@@ -130,12 +130,11 @@ fn cluster_kubectl(view: &View, arguments: &str) -> Advice {
 
 /// Returns `kubectl` for this cluster, without a namespace.
 fn plain_kubectl(view: &View) -> String {
-    let flags = if view.kubectl.has_cluster_flags {
-        cluster_flags(view)
+    if view.kubectl.has_cluster_flags {
+        format!("kubectl{}", cluster_flags(view))
     } else {
-        String::new()
-    };
-    format!("kubectl{flags}")
+        "kubectl".to_owned()
+    }
 }
 
 fn cluster_flags(view: &View) -> String {

@@ -64,11 +64,9 @@ fn sealed_log_line<'a>(view: &View, server: &'a Server) -> Option<&'a LogLine> {
 
 /// Returns the servers whose disks were full, and that need a restart before they can write again.
 pub fn servers_with_sealed_log(view: &View) -> Vec<&Server> {
-    (view.servers.iter())
-        .filter(|server| {
-            sealed_log_line(view, server).is_some() && why_full(view, server).is_none()
-        })
-        .collect()
+    view.servers_where(|server| {
+        sealed_log_line(view, server).is_some() && why_full(view, server).is_none()
+    })
 }
 
 pub fn log_sealed(view: &View) -> Option<Finding> {
@@ -157,12 +155,7 @@ fn disk_space_fix(view: &View, server: &Server) -> Advice {
         commands::export_keys(view, source),
         commands::download_raft_data(view, source),
     ];
-    let mut claims = view.objects.claims.items_or_empty().iter();
-    let claim = claims.find(|pvc| {
-        server
-            .claim()
-            .is_some_and(|server_claim| server_claim.name == pvc.name_any())
-    });
+    let claim = server.claim().and_then(|it| view.objects.claim(&it.name));
     let size = claim.and_then(|claim| {
         claim
             .spec
@@ -212,20 +205,7 @@ pub fn data_not_readable(view: &View) -> Option<Finding> {
     if mounts.is_empty() {
         return None;
     }
-    let container_context = objects
-        .container()
-        .security_context
-        .clone()
-        .unwrap_or_default();
-    let pod_context = objects
-        .pod_spec()
-        .security_context
-        .clone()
-        .unwrap_or_default();
-    let user = container_context
-        .run_as_user
-        .or(pod_context.run_as_user)
-        .unwrap_or(IMAGE_USER);
+    let user = objects.agent().configured_user().unwrap_or(IMAGE_USER);
     let chown_container = json!({
         "name": "own-data",
         "image": objects.container().image,

@@ -5,9 +5,9 @@ use super::clients::client_container_name;
 use super::commands;
 use crate::agent::RuntimeConfig;
 use crate::cluster::View;
+use crate::cluster::other_pods::agent_of;
 use convene_consul::http::HTTP_PORT;
 use convene_pod::discovery::service_selects;
-use convene_pod::{Agent, agent_container};
 use convene_report::advice;
 use k8s_openapi::api::core::v1::{Pod, Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::networking::v1::{Ingress, IngressServiceBackend};
@@ -48,10 +48,10 @@ pub fn open_host_port(view: &View) -> Option<Finding> {
     let open_ports = &anonymous_access(view)?.ports_without_certificate;
     let pods = view.objects.all_pods.items_or_empty().iter();
     let mut clients = pods.filter(|pod| client_container_name(view, pod).is_some());
-    let mut servers = view.servers.iter().flat_map(|server| &server.pod);
     // The clients' config is unknown, so also match Consul's default HTTP port.
     let client_ports = [open_ports.as_slice(), &[HTTP_PORT]].concat();
-    let pod = servers
+    let pod = view
+        .pods()
         .find(|pod| has_host_port(pod, open_ports))
         .or_else(|| clients.find(|pod| has_host_port(pod, &client_ports)))?;
     let fix = advice![
@@ -63,20 +63,17 @@ pub fn open_host_port(view: &View) -> Option<Finding> {
 
 /// Whether one of the agent's `ports` is reachable at the node's address.
 fn has_host_port(pod: &Pod, ports: &[u16]) -> bool {
-    let Some((spec, container)) =
-        (pod.spec.as_ref()).and_then(|spec| Some((spec, agent_container(spec, &[])?)))
-    else {
+    let Some(agent) = agent_of(pod) else {
         return false;
     };
     let is_loopback = |address: &str| address.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
     // With hostNetwork, every declared port has a hostPort, even if the agent listens on loopback.
-    if spec.host_network == Some(true) {
-        let agent = Agent::read(spec, container, &[]);
-        if agent.config.text("client_addr").is_none_or(is_loopback) {
-            return false;
-        }
+    if agent.pod.host_network == Some(true)
+        && agent.config.text("client_addr").is_none_or(is_loopback)
+    {
+        return false;
     }
-    container.ports.iter().flatten().any(|port| {
+    agent.container.ports.iter().flatten().any(|port| {
         port.host_port > Some(0)
             && !port.host_ip.as_deref().is_some_and(is_loopback)
             && ports.iter().any(|it| i32::from(*it) == port.container_port)
@@ -85,8 +82,8 @@ fn has_host_port(pod: &Pod, ports: &[u16]) -> bool {
 
 /// Returns the config of a server that gives full access without a token.
 fn anonymous_access(view: &View) -> Option<&RuntimeConfig> {
-    let mut configs = view.agents().flat_map(|(_, agent)| &agent.runtime_config);
-    configs.find(|runtime_config| runtime_config.allows_anonymous_access)
+    view.runtime_configs()
+        .find(|runtime_config| runtime_config.allows_anonymous_access)
 }
 
 fn restricts_source_ranges(spec: &ServiceSpec) -> bool {
@@ -163,9 +160,9 @@ fn backends(ingress: &Ingress) -> impl Iterator<Item = &IngressServiceBackend> {
 
 fn is_open_backend(view: &View, backend: &IngressServiceBackend) -> bool {
     let backend_port = backend.port.clone().unwrap_or_default();
-    let services = view.objects.services.items_or_empty().iter();
-    services
-        .filter(|service| service.name_any() == backend.name)
+    view.objects
+        .service(&backend.name)
+        .into_iter()
         .flat_map(|service| open_ports(view, service))
         .any(|port| {
             backend_port.number == Some(port.port)
@@ -195,8 +192,8 @@ fn open_ports<'a>(view: &'a View, service: &'a Service) -> impl Iterator<Item = 
 }
 
 fn selects_servers(view: &View, service: &Service) -> bool {
-    let mut pods = view.servers.iter().flat_map(|server| &server.pod);
-    pods.any(|pod| service_selects(service, pod.labels()))
+    view.pods()
+        .any(|pod| service_selects(service, pod.labels()))
 }
 
 /// Resolves a Service port to its container port.

@@ -3,10 +3,10 @@
 
 use super::check::Finding;
 use crate::cluster::View;
-use crate::cluster::other_pods::has_consul_container;
+use crate::cluster::other_pods::{agent_of, has_consul_container};
 use convene_consul::config::source::Source;
 use convene_kubernetes::pod::{addresses, has_terminated};
-use convene_pod::{Agent, agent_container};
+use convene_pod::Agent;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
@@ -49,11 +49,9 @@ pub fn foreign_servers(view: &View) -> Option<Finding> {
 /// Whether a Pod runs in another namespace, and looks for servers only in that namespace.
 fn is_foreign(view: &View, pod: &Pod) -> bool {
     let namespace = pod.namespace().unwrap_or_default();
-    let pod_spec = pod.spec.clone().unwrap_or_default();
     namespace != view.kubectl.namespace
-        && agent_container(&pod_spec, &[]).is_some_and(|container| {
-            let agent = Agent::read(&pod_spec, container, &[]);
-            stays_in_namespace(&agent, &namespace, pod_spec.subdomain.as_deref())
+        && agent_of(pod).is_some_and(|agent| {
+            stays_in_namespace(&agent, &namespace, agent.pod.subdomain.as_deref())
         })
 }
 

@@ -16,16 +16,13 @@ pub fn servers_that_missed_key_rotation(view: &View) -> Vec<&Server> {
     else {
         return Vec::new();
     };
-    view.servers
-        .iter()
-        .filter(|server| server.settings.gossip_key == Some(*primary_key))
-        .filter(|server| {
-            server
+    view.servers_where(|server| {
+        server.settings.gossip_key == Some(*primary_key)
+            && server
                 .disk
                 .get()
                 .is_some_and(|disk| !disk.keyring.is_empty() && !disk.keyring.contains(primary_key))
-        })
-        .collect()
+    })
 }
 
 /// The responding servers, split into those with a gossip key and those without one.

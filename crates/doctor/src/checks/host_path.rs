@@ -3,6 +3,7 @@
 use super::check::Finding;
 use super::commands;
 use super::zones::HOSTNAME_LABEL;
+use crate::cluster::objects::find_named;
 use crate::cluster::{Server, View};
 use convene_kubernetes::pod::container_statuses;
 use convene_pod::checks;
@@ -19,7 +20,7 @@ pub fn shared_directory(view: &View) -> Option<Finding> {
     let pinned_nodes: BTreeSet<_> = view
         .servers
         .iter()
-        .filter_map(|server| pinned_node(server.pod.as_ref()?.spec.as_ref()?))
+        .filter_map(|server| pinned_node(server.pod_spec()?))
         .collect();
     (pinned_nodes.len() < replicas).then(|| Finding::for_stateful_set(view, "", mistake.fix))
 }
@@ -67,9 +68,8 @@ fn home_of<'a>(view: &'a View, owner: &Server) -> Option<&'a String> {
         .filter_map(|server| server.node.as_ref())
         .collect();
     let name = *nodes.first().filter(|_| nodes.len() == 1)?;
-    let mut all_nodes = view.objects.nodes.items_or_empty().iter();
-    let node = all_nodes.find(|node| node.name_any() == *name);
-    node.and_then(|node| node.labels().get(HOSTNAME_LABEL))
+    find_named(&view.objects.nodes, name)
+        .and_then(|node| node.labels().get(HOSTNAME_LABEL))
         .or(Some(name))
 }
 

@@ -105,17 +105,14 @@ pub fn same_node_name(view: &View) -> Option<Finding> {
 
 /// Returns the servers that share the value of `setting` with another server.
 fn servers_sharing(view: &View, setting: fn(&Settings) -> Option<&String>) -> Vec<&Server> {
-    view.servers
-        .iter()
-        .filter(|server| {
-            let value = setting(&server.settings);
-            let mut others = view
-                .servers
-                .iter()
-                .filter(|other| other.name != server.name);
-            value.is_some() && others.any(|other| setting(&other.settings) == value)
-        })
-        .collect()
+    view.servers_where(|server| {
+        let value = setting(&server.settings);
+        let mut others = view
+            .servers
+            .iter()
+            .filter(|other| other.name != server.name);
+        value.is_some() && others.any(|other| setting(&other.settings) == value)
+    })
 }
 
 #[cfg(test)]

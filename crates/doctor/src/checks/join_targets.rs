@@ -2,7 +2,7 @@
 
 use crate::cluster::{Server, View};
 use convene_consul::config::source::Source;
-use kube::ResourceExt;
+use convene_pod::discovery::{hosts, is_pod_of};
 use std::collections::BTreeSet;
 
 /// Returns the targets of a server's discovery that are not certainly this StatefulSet's own.
@@ -22,10 +22,11 @@ pub fn other_join_targets(view: &View, server: &Server) -> Vec<String> {
                 targets.insert("the servers of cloud auto-join".to_owned());
             }
             _ => {
-                let mut kinds = ["dns:", "srv:", "static:"].iter();
-                let hosts = kinds.find_map(|kind| text.strip_prefix(kind));
-                let hosts = hosts.unwrap_or(text).split(',');
-                targets.extend(hosts.filter(|it| !is_own(view, it)).map(str::to_owned));
+                targets.extend(
+                    hosts(text)
+                        .filter(|it| !is_own(view, it))
+                        .map(str::to_owned),
+                );
             }
         }
     }
@@ -47,9 +48,7 @@ fn is_own(view: &View, host: &str) -> bool {
     let Some((first, mut rest)) = labels.split_first() else {
         return false;
     };
-    let is_pod = first
-        .rsplit_once('-')
-        .is_some_and(|(set, ordinal)| set == view.name && ordinal.parse::<u32>().is_ok());
+    let is_pod = is_pod_of(&view.name, first);
     if is_pod && rest.first().copied() == view.objects.stateful_set().service_name.as_deref() {
         rest = rest.get(1..).unwrap_or_default();
     }
@@ -62,9 +61,10 @@ fn is_own(view: &View, host: &str) -> bool {
 /// Several StatefulSets often share a headless Service, so it must have this one's name, or select
 /// on all labels of its selector.
 fn is_own_service(view: &View, name: &str) -> bool {
-    let mut services = view.objects.services.items_or_empty().iter();
-    let service = services.find(|service| service.name_any() == name);
-    let selector = service.and_then(|it| it.spec.as_ref()?.selector.as_ref());
+    let selector = view
+        .objects
+        .service(name)
+        .and_then(|it| it.spec.as_ref()?.selector.as_ref());
     let terms = selector.into_iter().flatten();
     name == view.name || has_own_labels(view, terms.map(|(key, value)| format!("{key}={value}")))
 }

@@ -118,11 +118,7 @@ pub(super) fn ongoing_join_error<'a>(
 /// never becomes unready.
 pub(super) fn server_join_error(view: &View, predicate: impl Fn(&str) -> bool) -> Option<&str> {
     if view.agents().all(|(server, _)| server.reports_leader()) {
-        return ongoing_join_error(
-            view,
-            view.servers.iter().flat_map(|server| &server.pod),
-            predicate,
-        );
+        return ongoing_join_error(view, view.pods(), predicate);
     }
     let mut lines = view.servers.iter().flat_map(Server::unresolved_log);
     Some(&lines.find(|line| predicate(&line.text))?.text)

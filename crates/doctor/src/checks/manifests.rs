@@ -4,7 +4,7 @@
 use super::check::Finding;
 use super::commands::{self, UPDATE_MANIFEST_HINT};
 use super::setup::{is_plain, required_dns_service};
-use crate::cluster::View;
+use crate::cluster::{Server, View};
 use convene_pod::budget::{only_stateful_pods, selects_pod};
 use convene_pod::checks;
 use convene_pod::{Form, Setting, starts_in_parallel};
@@ -177,7 +177,7 @@ pub fn cpu_limit(view: &View) -> Option<Finding> {
     let containers = view
         .servers
         .iter()
-        .filter_map(|server| server.pod.as_ref()?.spec.as_ref())
+        .filter_map(Server::pod_spec)
         .flat_map(|pod| &pod.containers);
     let mut consul = containers.filter(|container| container.name == view.objects.container().name);
     consul.find_map(|container| checks::cpu_limit(container, cluster_size(view)))?;

@@ -89,8 +89,8 @@ fn sidecar(view: &View) -> Option<Finding> {
 
 /// Finds servers in Istio's ambient mode, which cannot exclude single ports.
 fn ambient(view: &View) -> Option<Finding> {
-    let mut pods = view.servers.iter().flat_map(|server| &server.pod);
-    pods.find(|pod| annotation(pod, AMBIENT_ANNOTATION) == Some("enabled"))?;
+    view.pods()
+        .find(|pod| annotation(pod, AMBIENT_ANNOTATION) == Some("enabled"))?;
     let fix = set_labels(view, &[AMBIENT_OPT_OUT]);
     (cluster_size(view) > 1)
         .then(|| Finding::for_stateful_set(view, "the Pods are in the ambient mode of Istio", fix))

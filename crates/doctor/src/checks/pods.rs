@@ -6,6 +6,7 @@ use super::crashes::{exit_message, rejected_metadata};
 use super::{storage_class, zones};
 use crate::cluster::slow::{STARTING_REASONS, missing_object};
 use crate::cluster::{PodState, RaftRole, Server, View, names};
+use crate::collect::pod::is_running;
 use crate::collect::redact::{redact_kubelet_message, redact_output};
 use convene_consul::log::LogPattern;
 use convene_kubernetes::ownership::MarkerOwnership;
@@ -153,8 +154,9 @@ pub fn claim_terminating(view: &View) -> Option<Finding> {
         let mut claims = view.objects.claims.items_or_empty().iter();
         let claim = claims.find(|claim| {
             claim.metadata.deletion_timestamp.is_some()
-                && (server.pod.iter().flat_map(|pod| &pod.spec))
-                    .any(|pod| pod::mounts_pvc(pod, &claim.name_any()))
+                && server
+                    .pod_spec()
+                    .is_some_and(|pod| pod::mounts_pvc(pod, &claim.name_any()))
         })?;
         let volume = claim.spec.as_ref()?.volume_name.as_ref()?;
         let mut fix = commands::retain_volume(view, volume);
@@ -199,8 +201,7 @@ fn too_few_nodes_fix(view: &View) -> Advice {
         "add a node, or let servers share a node",
         commands::scale(
             view,
-            view.server_names_where(|server| server.node.is_some())
-                .len(),
+            view.servers_where(|server| server.node.is_some()).len(),
         ),
         commands::patch_template(view, &json!({"spec": {"affinity": affinity}})),
         commands::rollout(view, "status"),
@@ -211,8 +212,7 @@ fn too_few_nodes_fix(view: &View) -> Advice {
 /// Returns the details and the fix for a Pod that is waiting for an object from `consul-secure`.
 fn waits_for_consul_secure(view: &View, why: &str) -> (String, Advice) {
     let consul_secure_pod = view.objects.consul_secure_pod.as_ref();
-    let phase = consul_secure_pod.and_then(|pod| pod.status.as_ref()?.phase.as_deref());
-    if phase == Some("Running") {
+    if consul_secure_pod.is_some_and(is_running) {
         let fix = advice![
             "consul-secure creates this object, and the kubelet can take two minutes to mount \
              it. If it stays missing, check that consul-secure reaches the Kubernetes API",
@@ -448,17 +448,18 @@ pub fn same_node(view: &View) -> Option<Finding> {
 /// Returns a preferred anti-affinity rule that spreads the servers across nodes. It never blocks
 /// scheduling and, unlike a topology spread constraint, keeps Kubernetes' default zone spreading.
 fn preferred_anti_affinity(view: &View) -> Value {
-    let affinity = view.objects.pod_spec().affinity.clone().unwrap_or_default();
-    let rules = affinity.pod_anti_affinity.unwrap_or_default();
+    let rules = zones::anti_affinity(view.objects.pod_spec());
     let term = json!({
         "topologyKey": zones::HOSTNAME_LABEL, "labelSelector": view.objects.stateful_set().selector,
     });
     // A patch replaces the whole list, so include the existing rules.
-    let mut preferred = rules
-        .preferred_during_scheduling_ignored_during_execution
-        .map_or_else(Vec::new, |rules| {
-            rules.iter().map(|rule| json!(rule)).collect()
-        });
+    let mut preferred = Vec::from_iter(
+        rules
+            .preferred_during_scheduling_ignored_during_execution
+            .iter()
+            .flatten()
+            .map(|rule| json!(rule)),
+    );
     preferred.push(json!({"weight": 100, "podAffinityTerm": term}));
     json!({"podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": preferred}})
 }

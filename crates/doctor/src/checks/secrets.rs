@@ -76,7 +76,7 @@ pub fn gossip_not_encrypted(view: &View) -> Option<Finding> {
     // don't yet.
     let is_mounted = view
         .agents()
-        .all(|(server, _)| (server.pod.iter().flat_map(|pod| &pod.spec)).any(mounts_gossip_secret));
+        .all(|(server, _)| server.pod_spec().is_some_and(mounts_gossip_secret));
     (has_no_key && is_mounted).then(|| {
         Finding::new(
             format!("secret/{GOSSIP_SECRET}"),
@@ -145,7 +145,7 @@ fn has_stale_key(server: &Server) -> bool {
 }
 
 fn stale_key_finding(view: &View) -> Option<Finding> {
-    let stale_servers = Vec::from_iter(view.servers.iter().filter(|server| has_stale_key(server)));
+    let stale_servers = view.servers_where(has_stale_key);
     if stale_servers.is_empty() {
         return None;
     }

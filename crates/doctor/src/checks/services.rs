@@ -19,13 +19,12 @@ use std::net::{IpAddr, SocketAddr};
 /// Finds a discovery Service that is missing, or that hides the servers until they are ready.
 pub fn headless_service(view: &View) -> Option<Finding> {
     let objects = &view.objects;
-    let (agent, services) = (objects.agent(), objects.services.items_or_empty());
     let discovery = setup::required_dns_service(view)?;
     let name = &discovery.name;
     let service = if objects.stateful_set().service_name.as_ref() == Some(name) {
         objects.headless.get()?.as_ref()
     } else {
-        services.iter().find(|service| service.name_any() == *name)
+        objects.service(name)
     };
     let object = format!("service/{name}");
     let Some(service) = service else {
@@ -36,7 +35,7 @@ pub fn headless_service(view: &View) -> Option<Finding> {
         );
         return Some(Finding::new(object, "this Service does not exist", fix));
     };
-    let mistake = checks::headless_service(&agent, &discovery, service)?;
+    let mistake = checks::headless_service(&objects.agent(), &discovery, service)?;
     if !is_headless(service) {
         return Some(Finding::new(object, mistake.problem, mistake.fix));
     }
@@ -171,9 +170,9 @@ pub fn moved_port(view: &View) -> Option<Finding> {
 
 /// Finds servers without a per-Pod Service, whose address changes on every restart.
 pub fn server_address(view: &View) -> Option<Finding> {
-    let servers: Vec<_> = (view.servers.iter())
-        .filter(|server| server.service.get().is_some() && per_pod_service(view, server).is_none())
-        .collect();
+    let servers = view.servers_where(|server| {
+        server.service.get().is_some() && per_pod_service(view, server).is_none()
+    });
     if servers.is_empty() || !has_multiple_servers(view) {
         return None;
     }
@@ -198,11 +197,7 @@ pub fn server_address(view: &View) -> Option<Finding> {
               deploy/examples/init-container-selector.yaml"
             .into(),
     };
-    let objects: Vec<_> = servers
-        .iter()
-        .map(|it| format!("pod/{}", it.name))
-        .collect();
-    Some(Finding::new(objects.join(" "), "", fix))
+    Some(Finding::for_pods(&servers, "", fix))
 }
 
 /// Returns the commands that replace the Pods that the rollout of convene has not reached.

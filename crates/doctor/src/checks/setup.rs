@@ -20,12 +20,10 @@ const DEFAULT_GRACE_PERIOD_S: u64 = 30;
 
 /// Whether convene handles the server's shutdown.
 pub fn convene_handles_shutdown(agent: &Agent) -> bool {
-    let hook = agent.pre_stop();
     match agent.form {
         Form::Plain => false,
         Form::Run => true,
-        // Assume that a hook that runs a script file calls `convene leave`.
-        Form::Exec | Form::Init => hook.calls_convene("leave") || hook.script_file().is_some(),
+        Form::Exec | Form::Init => agent.pre_stop().may_call_leave(),
     }
 }
 
@@ -162,8 +160,7 @@ pub fn grace_period(view: &View) -> Option<Finding> {
 /// Whether convene evidently has RBAC permissions for Pods, because it labels Pods or uses them for
 /// discovery.
 fn convene_can_read_pods(view: &View) -> bool {
-    let mut pods = view.servers.iter().filter_map(|server| server.pod.as_ref());
-    pods.any(|pod| pod.labels().contains_key(REACHABLE))
+    view.pods().any(|pod| pod.labels().contains_key(REACHABLE))
         || view
             .objects
             .agent()

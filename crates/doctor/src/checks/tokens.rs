@@ -10,7 +10,7 @@ use convene_pod::checks::may_get_token_from_script;
 use convene_report::{Reason, advice};
 
 /// Prefers the finding from the manifest, whose fix adds the token. That finding also covers
-/// servers whose convene is too old to test its token.
+/// servers in which `convene discover` cannot be run.
 pub fn token_missing(view: &View) -> Option<Finding> {
     if let Some(finding) = setup::token_missing(view) {
         return Some(finding);
@@ -80,7 +80,7 @@ mod tests {
             let mut view = cluster_reporting(reason);
             set_just_ready(&mut view);
             assert_eq!(reported_checks(&view), [reason]);
-            // An older convene does not test its token.
+            // Without a diagnosis from the Pods, nothing is reported.
             for server in &mut view.servers {
                 server.diagnoses = Some(Vec::new());
             }

@@ -147,7 +147,7 @@ pub fn peer_unreachable(view: &View) -> Option<Finding> {
     reported_with_all_pods_up(view, Reason::PeerUnreachable)
 }
 
-/// Applies only to a new cluster. Earlier versions of convene also report this after a lost quorum.
+/// Applies only to a new cluster. In one that has formed, too few servers mean a lost quorum.
 pub fn too_few_servers(view: &View) -> Option<Finding> {
     if view.most_current_server().is_some() {
         return None;
@@ -244,11 +244,7 @@ pub(super) fn diagnosed_by_servers(view: &View, reason: Reason) -> Option<(Vec<&
 /// Returns one finding for all servers that report `reason`.
 fn reported_by_servers(view: &View, reason: Reason) -> Option<Finding> {
     let (servers, details) = diagnosed_by_servers(view, reason)?;
-    let pods: Vec<_> = servers
-        .iter()
-        .map(|server| format!("pod/{}", server.name))
-        .collect();
-    Some(Finding::new(pods.join(" "), details, fix(view, &servers)))
+    Some(Finding::for_pods(&servers, details, fix(view, &servers)))
 }
 
 /// Like [`reported_by_servers`], but only if all Pods are up. Use it for a `reason` that servers

@@ -7,7 +7,7 @@ use crate::cluster::{Server, View};
 use convene_consul::quorum::is_majority;
 use convene_kubernetes::zones::{ZONE, constraint};
 use convene_report::advice;
-use k8s_openapi::api::core::v1::{Node, PodSpec};
+use k8s_openapi::api::core::v1::{Node, PodAntiAffinity, PodSpec};
 use kube::ResourceExt;
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -18,37 +18,32 @@ pub const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 /// at least half of the servers.
 const ENOUGH_ZONES: usize = 3;
 
+/// Returns the Pods' anti-affinity, which is empty if they have none.
+pub fn anti_affinity(pod: &PodSpec) -> PodAntiAffinity {
+    let affinity = pod.affinity.clone().unwrap_or_default();
+    affinity.pod_anti_affinity.unwrap_or_default()
+}
+
 /// Whether the Pods have a topology spread constraint or a preferred anti-affinity for this
 /// topology key.
 pub fn prefers_spread(pod: &PodSpec, topology_key: &str) -> bool {
     let mut constraints = pod.topology_spread_constraints.iter().flatten();
-    let rules = pod
-        .affinity
-        .iter()
-        .filter_map(|affinity| affinity.pod_anti_affinity.as_ref());
-    let mut preferred_rules = rules.flat_map(|rules| {
-        rules
-            .preferred_during_scheduling_ignored_during_execution
+    let preferred = anti_affinity(pod).preferred_during_scheduling_ignored_during_execution;
+    constraints.any(|rule| rule.topology_key == topology_key)
+        || preferred
             .iter()
             .flatten()
-    });
-    constraints.any(|rule| rule.topology_key == topology_key)
-        || preferred_rules.any(|rule| rule.pod_affinity_term.topology_key == topology_key)
+            .any(|rule| rule.pod_affinity_term.topology_key == topology_key)
 }
 
 /// Whether any rule, required or preferred, spreads the Pods by this topology key.
 pub fn spreads(pod: &PodSpec, topology_key: &str) -> bool {
-    let affinity = pod.affinity.as_ref();
-    let required_rules = affinity
-        .and_then(|affinity| affinity.pod_anti_affinity.as_ref())
-        .and_then(|rules| {
-            rules
-                .required_during_scheduling_ignored_during_execution
-                .as_ref()
-        });
+    let required = anti_affinity(pod).required_during_scheduling_ignored_during_execution;
     prefers_spread(pod, topology_key)
-        || required_rules
-            .is_some_and(|rules| rules.iter().any(|rule| rule.topology_key == topology_key))
+        || required
+            .iter()
+            .flatten()
+            .any(|rule| rule.topology_key == topology_key)
 }
 
 /// Returns a node or zone whose failure would lose quorum, and the servers in it. `place_of`
@@ -112,14 +107,12 @@ pub fn same_zone(view: &View) -> Option<Finding> {
 /// other workloads.
 fn is_eligible_node(view: &View, node: &Node) -> bool {
     let spec = node.spec.clone().unwrap_or_default();
-    let selector = view.objects.pod_spec().node_selector.iter().flatten();
+    let mut selector = view.objects.pod_spec().node_selector.iter().flatten();
     spec.taints
         .iter()
         .flatten()
         .all(|taint| taint.effect == "PreferNoSchedule")
-        && selector
-            .into_iter()
-            .all(|(key, value)| node.labels().get(key) == Some(value))
+        && selector.all(|(key, value)| node.labels().get(key) == Some(value))
 }
 
 #[cfg(test)]

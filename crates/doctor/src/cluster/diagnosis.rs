@@ -6,8 +6,6 @@ use serde::Deserialize;
 #[derive(Debug, Deserialize)]
 pub struct DiscoverReport {
     pub problems: Vec<Diagnosis>,
-    /// Earlier versions of convene lack this field.
-    #[serde(default)]
     pub denied: Vec<String>,
 }
 

@@ -10,14 +10,14 @@ use serde_json::Value;
 /// The arguments that Consul's image uses if the manifest has none.
 const DEFAULT_ARGS: [&str; 4] = ["agent", "-dev", "-client", "0.0.0.0"];
 
-/// A StatefulSet's spec as JSON, and the typed parts that are derived from it. It is read-only, so
-/// that they cannot disagree.
+/// A StatefulSet's spec as JSON, and the typed parts that are derived from it. Other modules get
+/// read-only access, so that they cannot disagree.
 #[derive(Debug, Clone, Default)]
 pub struct Manifest {
     json: Value,
-    spec: StatefulSetSpec,
-    pod_spec: PodSpec,
-    container: Container,
+    pub(super) spec: StatefulSetSpec,
+    pub(super) pod_spec: PodSpec,
+    pub(super) container: Container,
 }
 
 impl Manifest {
@@ -51,18 +51,5 @@ impl Manifest {
     /// Kubernetes must be copied from here.
     pub fn json(&self) -> &Value {
         &self.json
-    }
-
-    pub fn spec(&self) -> &StatefulSetSpec {
-        &self.spec
-    }
-
-    pub fn pod_spec(&self) -> &PodSpec {
-        &self.pod_spec
-    }
-
-    /// Returns the container that runs the agent, with its image's default arguments if it has none.
-    pub fn container(&self) -> &Container {
-        &self.container
     }
 }

@@ -14,8 +14,7 @@ use convene_pod::{Agent, DataVolumes, MountedVolume, init_container, running_con
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::batch::v1::CronJob;
 use k8s_openapi::api::core::v1::{
-    Container, Event, Node, PersistentVolume, PersistentVolumeClaim,
-    PersistentVolumeClaimVolumeSource, Pod, PodSpec, Service, Volume,
+    Container, Event, Node, PersistentVolume, PersistentVolumeClaim, Pod, PodSpec, Service,
 };
 use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -23,6 +22,7 @@ use k8s_openapi::api::rbac::v1::Role;
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
+use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -82,15 +82,16 @@ impl Objects {
     }
 
     pub fn stateful_set(&self) -> &StatefulSetSpec {
-        self.manifest.spec()
+        &self.manifest.spec
     }
 
     pub fn pod_spec(&self) -> &PodSpec {
-        self.manifest.pod_spec()
+        &self.manifest.pod_spec
     }
 
+    /// Returns the container that runs the agent, with its image's default arguments if it has none.
     pub fn container(&self) -> &Container {
-        self.manifest.container()
+        &self.manifest.container
     }
 
     /// Returns the value of the StatefulSet's label with this name, or else of its annotation.
@@ -104,10 +105,18 @@ impl Objects {
         convene_pod::is_hashicorps_chart(&self.metadata)
     }
 
+    pub fn claim(&self, name: &str) -> Option<&PersistentVolumeClaim> {
+        find_named(&self.claims, name)
+    }
+
+    pub fn service(&self, name: &str) -> Option<&Service> {
+        find_named(&self.services, name)
+    }
+
     /// Whether a StorageClass is known not to exist. An empty name requests a static volume.
     pub fn lacks_storage_class(&self, name: &str) -> bool {
-        let classes = self.storage_classes.get();
-        !name.is_empty() && classes.is_some_and(|all| all.iter().all(|it| it.name_any() != name))
+        let classes = &self.storage_classes;
+        !name.is_empty() && classes.get().is_some() && find_named(classes, name).is_none()
     }
 
     /// Returns a server's PVC that is `Pending` and names a StorageClass that does not exist.
@@ -124,11 +133,9 @@ impl Objects {
     /// Whether the cluster marker records that the server on this PVC has left the cluster, and has
     /// not started since.
     pub fn is_claim_released(&self, name: &str) -> bool {
-        let mut claims = self.claims.items_or_empty().iter();
-        let uid = claims
-            .find(|it| it.name_any() == name)
-            .and_then(ResourceExt::uid);
-        uid.is_some_and(|uid| self.released_claims.contains(&uid))
+        self.claim(name)
+            .and_then(ResourceExt::uid)
+            .is_some_and(|uid| self.released_claims.contains(&uid))
     }
 
     pub fn pod_labels(&self) -> Labels {
@@ -177,22 +184,8 @@ impl Objects {
 
     /// Returns the Pod spec that the StatefulSet controller would create for a server.
     pub fn pod_spec_of(&self, server: &str) -> PodSpec {
-        let mut spec = self.pod_spec().clone();
-        spec.hostname = Some(server.to_owned());
-        spec.subdomain.clone_from(&self.stateful_set().service_name);
-        let volumes = spec.volumes.get_or_insert_default();
-        for name in self.claim_templates() {
-            volumes.retain(|volume| volume.name != name);
-            volumes.push(Volume {
-                persistent_volume_claim: Some(PersistentVolumeClaimVolumeSource {
-                    claim_name: format!("{name}-{server}"),
-                    read_only: None,
-                }),
-                name,
-                ..Volume::default()
-            });
-        }
-        spec
+        // This cannot fail, because the template has been parsed already.
+        PodSpec::deserialize(self.pod_spec_json_of(server)).unwrap_or_default()
     }
 
     /// Like [`Self::pod_spec_of`], but keeps the fields that [`PodSpec`] lacks.
@@ -225,12 +218,14 @@ impl Objects {
 
     /// Returns the name of a volume's PVC, unless other servers may have their data on it too.
     ///
-    /// A name that ends with the server's is not enough: if the Pod template itself names that PVC,
-    /// every replica mounts it.
+    /// The name must end with the server's, but that is not enough: if the Pod template itself
+    /// names that PVC, every replica mounts it.
     pub fn own_claim(&self, volume: MountedVolume, server: &str) -> Option<String> {
         let has_several_users =
             self.stateful_set().replicas > Some(1) || volume.mount.sub_path_expr.is_some();
-        dedicated_claim(volume, server)
+        volume
+            .claim_name(server)
+            .filter(|name| name.ends_with(server))
             .filter(|name| !(has_several_users && mounts_pvc(self.pod_spec(), name)))
     }
 
@@ -277,10 +272,11 @@ impl Objects {
     }
 }
 
-/// Returns the name of a volume's PVC if it ends with the server's name. Any other PVC may be
-/// shared with other servers.
-fn dedicated_claim(volume: MountedVolume, server: &str) -> Option<String> {
-    volume.claim_name(server).filter(|it| it.ends_with(server))
+/// Returns the object with this name. `None` does not prove absence, since the list may be unknown.
+pub fn find_named<'a, K: ResourceExt>(list: &'a Known<Vec<K>>, name: &str) -> Option<&'a K> {
+    list.items_or_empty()
+        .iter()
+        .find(|it| it.name_any() == name)
 }
 
 /// Returns the StorageClass that a PVC names. `None` requests the default class.

@@ -1,7 +1,7 @@
 //! Selects the Pods that the checks read from all the Pods of a Kubernetes cluster.
 
 use convene_kubernetes::pod::annotation;
-use convene_pod::{CommandLine, Image, running_containers, runs_consul};
+use convene_pod::{Agent, CommandLine, Image, agent_container, running_containers, runs_consul};
 use k8s_openapi::api::core::v1::Pod;
 
 /// Returns the Pod, without its bulky `managedFields`, if any check reads it.
@@ -21,6 +21,12 @@ pub fn has_consul_container(pod: &Pod) -> bool {
                 .chain(&spec.containers)
         })
         .any(runs_consul)
+}
+
+/// Reads the container that most likely runs an agent.
+pub fn agent_of(pod: &Pod) -> Option<Agent<'_>> {
+    let spec = pod.spec.as_ref()?;
+    Some(Agent::read(spec, agent_container(spec, &[])?, &[]))
 }
 
 /// Whether a Pod requests its registration in Consul.

@@ -14,7 +14,7 @@ use convene_kubernetes::LogLine;
 use convene_kubernetes::pod::{addresses, is_terminating};
 use convene_network::certificate::Unsupported;
 use convene_pod::discovery::addresses_of_service;
-use k8s_openapi::api::core::v1::{Event, Pod, Service};
+use k8s_openapi::api::core::v1::{Event, Pod, PodSpec, Service};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use std::net::IpAddr;
 
@@ -230,6 +230,10 @@ impl PodState {
 }
 
 impl Server {
+    pub fn pod_spec(&self) -> Option<&PodSpec> {
+        self.pod.as_ref()?.spec.as_ref()
+    }
+
     /// The Consul version from the agent's gossip tags.
     pub fn version(&self) -> Option<&str> {
         self.tag("build")?.split(':').next()

@@ -4,7 +4,7 @@
 
 use super::server::{PodState, Server};
 use super::view::View;
-use convene_kubernetes::pod::{container_statuses, has_terminated};
+use convene_kubernetes::pod::{container_statuses, has_terminated, is_terminating};
 use convene_report::Reason;
 use k8s_openapi::api::core::v1::{ContainerStatus, Event, Pod};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -80,10 +80,7 @@ impl View {
 
     /// Returns the servers whose Pods Kubernetes is still starting: see [`Self::is_slow_to_start`].
     pub fn slow_servers(&self) -> Vec<&Server> {
-        self.servers
-            .iter()
-            .filter(|server| self.is_slow_to_start(server))
-            .collect()
+        self.servers_where(|server| self.is_slow_to_start(server))
     }
 
     /// Whether `consul-secure` is installed, and will create the Secret or ConfigMap with this
@@ -178,9 +175,7 @@ fn has_reason(event: &Event, reasons: &[&str]) -> bool {
 /// Whether the Pod is terminating or finished, or has a container that crashed or cannot be
 /// created.
 fn has_failed_or_stopped(pod: &Pod) -> bool {
-    pod.metadata.deletion_timestamp.is_some()
-        || has_terminated(pod)
-        || container_statuses(pod).any(is_broken)
+    is_terminating(pod) || has_terminated(pod) || container_statuses(pod).any(is_broken)
 }
 
 fn is_broken(container: &ContainerStatus) -> bool {

@@ -2,9 +2,10 @@
 
 use super::objects::Objects;
 use super::server::{ExternalServer, PodState, Server};
-use crate::agent::AgentState;
+use crate::agent::{AgentState, RuntimeConfig};
 use crate::kubectl::Kubectl;
 use convene_pod::checks::{Mistake, pod_without_volume};
+use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -64,11 +65,11 @@ pub struct RescueRecord {
     pub done: BTreeSet<String>,
     /// The StatefulSet's update strategy before the rescue.
     pub strategy: Value,
-    /// The servers that the rescue has emptied or seen empty. Earlier versions omit this.
+    /// The servers that the rescue has emptied or seen empty.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub emptied: BTreeSet<String>,
     /// Whether the rescue has exited with no command in flight, so that another operator may resume
-    /// it. Earlier versions ignore this, and drop it when they take the lock.
+    /// it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub released: bool,
 }
@@ -137,6 +138,15 @@ impl View {
             .filter_map(|server| Some((server, server.agent.get()?)))
     }
 
+    pub(crate) fn runtime_configs(&self) -> impl Iterator<Item = &RuntimeConfig> {
+        self.agents().flat_map(|(_, agent)| &agent.runtime_config)
+    }
+
+    /// The Pods of the StatefulSet's servers.
+    pub fn pods(&self) -> impl Iterator<Item = &Pod> {
+        self.servers.iter().flat_map(|server| &server.pod)
+    }
+
     /// The servers whose agents responded and have been part of a cluster.
     pub fn servers_with_data(&self) -> impl Iterator<Item = &Server> {
         self.all_servers().filter(|server| server.has_data())
@@ -145,6 +155,14 @@ impl View {
     /// Returns the StatefulSet in `kubectl` notation.
     pub fn stateful_set_ref(&self) -> String {
         format!("statefulset/{}", self.name)
+    }
+
+    /// Returns the StatefulSet's servers that match `predicate`.
+    pub fn servers_where(&self, predicate: impl Fn(&Server) -> bool) -> Vec<&Server> {
+        self.servers
+            .iter()
+            .filter(|server| predicate(server))
+            .collect()
     }
 
     /// Returns the names of the StatefulSet's servers that match `predicate`.

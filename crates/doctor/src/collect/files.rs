@@ -101,11 +101,8 @@ impl Shell<'_> {
         let [output] = self
             .run([&format!("CONVENE_DISCOVER= {command}; true")])
             .await?;
-        serde_json::from_str(&output.unwrap_or_default()).map_err(|_| {
-            io::Error::other(format!(
-                "`{command}` failed, or is too old to report problems"
-            ))
-        })
+        serde_json::from_str(&output.unwrap_or_default())
+            .map_err(|_| io::Error::other(format!("`{command}` failed")))
     }
 
     /// Inspects the data directory, the certificates and the container's memory.
@@ -186,11 +183,14 @@ impl Shell<'_> {
             unsupported_certificate: certificate.as_ref().and_then(|pem| {
                 certificate::find_unsupported(pem.as_bytes(), ca.as_deref().map(str::as_bytes))
             }),
-            certificate_lifetime: certificate.as_deref().and_then(certificate::lifetime),
+            certificate_lifetime: certificate
+                .as_deref()
+                .and_then(|pem| Some(certificate::leaf_validity(pem)?.lifetime)),
             ca_expiry: certificate.as_ref().zip(ca).and_then(|(chain, ca)| {
                 Some(certificate::ca_validity(chain.as_bytes(), ca.as_bytes())?.expiry)
             }),
-            certificate_expiry: certificate.and_then(|pem| certificate::expiry_times(&pem).next()),
+            certificate_expiry: certificate
+                .and_then(|pem| Some(certificate::leaf_validity(&pem)?.expiry)),
             container_env_names: variables
                 .iter()
                 .flat_map(|names| names.lines())

@@ -5,7 +5,7 @@
 
 use super::pod;
 use super::redact::{read_log, redact_kubelet_message};
-use crate::cluster::objects::Objects;
+use crate::cluster::objects::{Objects, find_named, storage_class};
 use crate::cluster::other_pods::keep_if_relevant;
 use crate::cluster::{Claim, Known, RescueRecord, Rollout, Server, Storage, View};
 use convene_kubernetes::ownership::{MarkerOwnership, is_restart_lock, released_claims};
@@ -16,7 +16,7 @@ use futures_util::future::{OptionFuture, join_all, try_join_all};
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{
-    ConfigMap, Event, Node, PersistentVolume, PersistentVolumeClaim, Pod, PodSpec,
+    ConfigMap, Event, LimitRange, Node, PersistentVolume, PersistentVolumeClaim, Pod, PodSpec,
 };
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
@@ -107,13 +107,13 @@ pub async fn read(kube: &Kube, mut view: View) -> Result<View, Error> {
         (claims.into(), events.into(), headless.into());
     (objects.policies, objects.storage_classes) = (policies.into(), classes.into());
     objects.consul_secure_pod = consul_secure_pods.unwrap_or_default().pop();
-    objects.has_limit_range = kube.has_any("limitranges").await.ok();
+    let limit_ranges = kube.list::<LimitRange>("", "").await;
+    objects.has_limit_range = limit_ranges.ok().map(|ranges| !ranges.is_empty());
     if let Some(pod) = &objects.consul_secure_pod {
-        let phase = pod.status.as_ref().and_then(|it| it.phase.as_deref());
         match read_log(kube, &pod.name_any(), SECURE_CONTAINER).await {
             Ok(log) => objects.consul_secure_log = log,
             // A container that has not started has no log.
-            Err(_) if phase != Some("Running") => {}
+            Err(_) if !pod::is_running(pod) => {}
             Err(error) => objects.consul_secure_log_error = Some(error.to_string()),
         }
     }
@@ -280,15 +280,8 @@ async fn offers_volumes(
     claim_name: &str,
     needed_count: usize,
 ) -> Option<bool> {
-    let mut claims = objects.claims.items_or_empty().iter();
-    let claim = claims.find(|candidate| candidate.name_any() == claim_name)?;
-    let class_name = claim.spec.as_ref()?.storage_class_name.as_ref()?;
-    let mut classes = objects.storage_classes.items_or_empty().iter();
-    if classes
-        .find(|class| class.name_any() == *class_name)?
-        .provisioner
-        != NO_PROVISIONER
-    {
+    let class_name = storage_class(objects.claim(claim_name)?)?;
+    if find_named(&objects.storage_classes, class_name)?.provisioner != NO_PROVISIONER {
         return Some(true);
     }
     let volumes: Vec<PersistentVolume> = kube.list_all_namespaces(Some).await.ok()?;
@@ -296,7 +289,7 @@ async fn offers_volumes(
         .into_iter()
         .filter_map(|volume| volume.spec)
         .filter(|spec| {
-            spec.claim_ref.is_none() && spec.storage_class_name.as_ref() == Some(class_name)
+            spec.claim_ref.is_none() && spec.storage_class_name.as_deref() == Some(class_name)
         });
     Some(available.count() >= needed_count)
 }
@@ -316,7 +309,7 @@ fn raft_claim(objects: &Objects, pod: &PodSpec, server: &str) -> ControlFlow<Sto
 }
 
 async fn storage(kube: &Kube, server: &Server, objects: &Objects) -> Storage {
-    let spec = server.pod.as_ref().and_then(|pod| pod.spec.clone());
+    let spec = server.pod_spec().cloned();
     let spec = spec.unwrap_or_else(|| objects.pod_spec_of(&server.name));
     let name = match raft_claim(objects, &spec, &server.name) {
         ControlFlow::Continue(name) => name,

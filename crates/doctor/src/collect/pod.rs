@@ -2,7 +2,9 @@
 
 use crate::cluster::slow::SETTLE_TIME;
 use crate::cluster::{PodState, Server};
-use convene_kubernetes::pod::{addresses, has_condition, is_ready, revision, unmet_condition};
+use convene_kubernetes::pod::{
+    addresses, has_condition, is_ready, is_terminating, revision, unmet_condition,
+};
 use convene_kubernetes::zones::ZONE;
 use convene_pod::discovery::cluster_ips;
 use convene_report::Reason;
@@ -32,11 +34,7 @@ pub fn read(server: &mut Server, container: &str, node: Option<&Node>, now: Time
         server.state = PodState::Missing;
         return;
     };
-    let statuses = pod
-        .status
-        .iter()
-        .flat_map(|status| &status.container_statuses);
-    let status = statuses.flatten().find(|status| status.name == container);
+    let status = container_status(pod, container);
     let container_state = status.and_then(|status| status.state.as_ref());
     server.created = pod.creation_timestamp().map(|time| time.0);
     server.started =
@@ -88,14 +86,22 @@ pub fn attribute_exit_to_rescue(server: &mut Server, container: &str, last_step_
     }
 }
 
+fn container_status<'a>(pod: &'a Pod, container: &str) -> Option<&'a ContainerStatus> {
+    let statuses = pod.status.as_ref()?.container_statuses.as_ref()?;
+    statuses.iter().find(|status| status.name == container)
+}
+
+/// Whether the Pod's phase is `Running`.
+pub fn is_running(pod: &Pod) -> bool {
+    pod.status.as_ref().and_then(|it| it.phase.as_deref()) == Some("Running")
+}
+
 /// Returns the most recent termination of a container in a server's Pod.
 pub fn last_termination<'a>(
     server: &'a Server,
     container: &str,
 ) -> Option<&'a ContainerStateTerminated> {
-    let statuses = server.pod.as_ref()?.status.as_ref()?;
-    let mut statuses = statuses.container_statuses.iter().flatten();
-    let status = statuses.find(|status| status.name == container)?;
+    let status = container_status(server.pod.as_ref()?, container)?;
     [&status.state, &status.last_state]
         .into_iter()
         .find_map(|state| state.as_ref()?.terminated.as_ref())
@@ -154,7 +160,7 @@ fn is_kubelet_gone(pod: &Pod, now: Timestamp) -> bool {
 /// Classifies a Pod on a reachable node. `status` is the Consul container's, and `age` is the
 /// Pod's.
 fn pod_state(pod: &Pod, status: Option<&ContainerStatus>, age: SignedDuration) -> PodState {
-    if pod.metadata.deletion_timestamp.is_some() {
+    if is_terminating(pod) {
         return PodState::Transitioning("is terminating".to_owned());
     }
     if age > SCHEDULING_TIMEOUT
@@ -165,21 +171,17 @@ fn pod_state(pod: &Pod, status: Option<&ContainerStatus>, age: SignedDuration) -
         let why = why.split(" preemption:").next().unwrap_or_default();
         return PodState::Unscheduled(format!("cannot be scheduled: {why}"));
     }
-    let phase = pod
-        .status
-        .as_ref()
-        .and_then(|status| status.phase.as_deref());
     let state = status
         .and_then(|status| status.state.clone())
         .unwrap_or_default();
-    if state.running.is_some() || status.is_none() && phase == Some("Running") {
+    if state.running.is_some() || status.is_none() && is_running(pod) {
         return PodState::Running;
     }
     if let Some(terminated) = state.terminated {
         let why = format!("exited with code {}", terminated.exit_code);
         return match status.map(|status| status.restart_count) {
             // After a first exit, the kubelet restarts the container without backoff.
-            Some(0) if phase == Some("Running") => PodState::Transitioning(why),
+            Some(0) if is_running(pod) => PodState::Transitioning(why),
             _ => PodState::Down(why),
         };
     }

@@ -3,13 +3,13 @@
 //! Only `kubectl` implements all of its rules for kubeconfig files, proxies and authentication, so
 //! requests go through `kubectl proxy`. If that fails, convene reads the kubeconfig itself.
 
-use super::{CONNECT_TIMEOUT, Kubectl, command, failure, kuberc, run_with_timeout};
+use super::{CONNECT_TIMEOUT, Kubectl, command, failure, kuberc, run_with_timeout, spawn_script};
 use convene_kubernetes::{Destination, Error, Kube};
 use serde_json::Value;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use tokio::io::{AsyncBufReadExt, BufReader, copy, sink};
+use tokio::io::{copy, sink};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
@@ -95,16 +95,8 @@ async fn log_in(kubectl: &Kubectl) -> io::Result<()> {
 }
 
 async fn start_proxy(kubectl: &Kubectl) -> io::Result<Proxy> {
-    let mut shell = Command::new("sh")
-        .args(["-c", RUN_UNTIL_EOF, "sh"])
-        .args(arguments_without_namespace(kubectl, &["proxy"]))
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .process_group(0)
-        .spawn()?;
-    let stdout = shell.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
-    let mut lines = BufReader::new(stdout).lines();
+    let arguments = arguments_without_namespace(kubectl, &["proxy"]);
+    let (mut shell, mut lines) = spawn_script(RUN_UNTIL_EOF, &arguments)?;
     while let Some(line) = timeout(CONNECT_TIMEOUT, lines.next_line()).await?? {
         if let Some(socket) = line.strip_prefix("Starting to serve on ") {
             // Drain stderr: `kubectl` logs every failed request, and would block on a full pipe.

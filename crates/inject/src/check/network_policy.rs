@@ -7,7 +7,7 @@
 use crate::read::Servers;
 use crate::read::config::probe_port;
 use crate::typed::typed;
-use crate::values::{items, may_share_namespace, name, strings};
+use crate::values::{items, name, strings};
 use convene_pod::discovery::selects;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::Value;
@@ -98,10 +98,7 @@ fn blocking_policies(
         Direction::Egress => "egress",
     };
     let policies: Vec<&Value> = servers
-        .manifest
-        .iter()
-        .filter(|object| object["kind"] == "NetworkPolicy")
-        .filter(|policy| may_share_namespace(policy, servers.set))
+        .siblings("NetworkPolicy")
         .filter(|policy| applies_to(&policy["spec"], direction))
         .filter(|policy| {
             let selector = &policy["spec"]["podSelector"];

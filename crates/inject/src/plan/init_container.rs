@@ -49,8 +49,8 @@ fn require_known_arguments(servers: &Servers) -> Result<(), Failure> {
             "convene is already the entrypoint: start from the manifest without convene",
         ));
     }
-    let has_unknown_entrypoint = uses_entrypoint(servers.container())
-        && (agent.is_bitnami() || !Image::of(agent.container).is_named_consul());
+    let has_unknown_entrypoint =
+        uses_entrypoint(servers.container()) && !agent.has_consul_defaults();
     if has_unknown_entrypoint
         || !agent.has_all_flags
         || agent.command.has_inline_script()

@@ -225,8 +225,8 @@ fn may_be_private(image: &str) -> bool {
 /// Whether `object` is a Service that exposes the gossip port outside the Kubernetes cluster.
 fn exposes_gossip(object: &Value) -> bool {
     let spec = &object["spec"];
-    let mut ports = spec["ports"].as_array().into_iter().flatten();
     object["kind"] == "Service"
         && (spec["type"] == "LoadBalancer" || spec["type"] == "NodePort")
-        && ports.any(|port| port["port"] == SERF_PORT || port["targetPort"] == SERF_PORT)
+        && items(&spec["ports"])
+            .any(|port| port["port"] == SERF_PORT || port["targetPort"] == SERF_PORT)
 }

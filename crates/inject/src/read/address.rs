@@ -2,7 +2,6 @@
 
 use super::Servers;
 use crate::typed::typed;
-use crate::values::may_share_namespace;
 use convene_pod::Agent;
 use convene_pod::discovery::cluster_ips;
 use serde_json::{Value, json};
@@ -31,11 +30,9 @@ pub fn advertised_service<'a>(servers: &Servers<'a>) -> Option<&'a Value> {
     let Some(FixedAddress::Literal(ip)) = fixed_address(&servers.agent) else {
         return None;
     };
-    servers.manifest.iter().find(|object| {
+    servers.siblings("Service").find(|object| {
         let labels = &object["spec"]["selector"];
-        object["kind"] == "Service"
-            && may_share_namespace(object, servers.set)
-            && cluster_ips(&typed(object)).contains(&ip)
+        cluster_ips(&typed(object)).contains(&ip)
             && labels.as_object().is_some_and(|labels| !labels.is_empty())
             && servers.has_pod_matching(&json!({ "matchLabels": labels }))
     })

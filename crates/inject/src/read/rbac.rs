@@ -57,11 +57,7 @@ pub fn generated_namesake(servers: &Servers) -> Option<&'static str> {
 /// from an earlier `inject` covers, because servers that are being scaled down need their
 /// permissions in order to leave.
 pub fn generated_replicas(servers: &Servers) -> usize {
-    let existing_role = servers.manifest.iter().find(|object| {
-        object["kind"] == "Role"
-            && name(object) == shared_name(name(servers.set))
-            && may_share_namespace(object, servers.set)
-    });
+    let existing_role = servers.sibling("Role", &shared_name(name(servers.set)));
     servers
         .replicas()
         .max(MIN_COVERED_REPLICAS)

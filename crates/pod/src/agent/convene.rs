@@ -98,13 +98,8 @@ impl Agent<'_> {
         }
     }
 
-    /// Whether `convene run` has `--exec`.
-    pub(super) fn is_exec(&self) -> bool {
-        self.switch("exec") == Setting::Is(true)
-    }
-
     /// Returns a flag of `convene run` that needs no value.
-    fn switch(&self, name: &str) -> Setting<bool> {
+    pub(super) fn switch(&self, name: &str) -> Setting<bool> {
         if self.command.has_word(&format!("--{name}")) {
             return Setting::Is(true);
         }

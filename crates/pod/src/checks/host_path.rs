@@ -40,7 +40,7 @@ pub fn shared_host_path(
 
 /// Whether `text` refers to an environment variable that holds the Pod's name or ordinal.
 fn names_the_pod(agent: &Agent, text: &str) -> bool {
-    let text = agent.expand(text);
+    let text = agent.environment.expand(text);
     agent
         .container
         .env

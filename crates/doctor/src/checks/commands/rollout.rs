@@ -142,8 +142,12 @@ pub fn rollout(view: &View, action: &str) -> Advice {
 /// Returns the rollout that gives each server a new token. It runs only if the ServiceAccount
 /// exists, because Kubernetes could otherwise not replace the first Pod that it deletes.
 pub fn renew_service_account_tokens(view: &View) -> Advice {
-    let account = view.objects.agent().pod.service_account_name.clone();
-    let account = account.as_deref().unwrap_or("default");
+    let account = view
+        .objects
+        .pod_spec()
+        .service_account_name
+        .as_deref()
+        .unwrap_or("default");
     let get = kubectl_line(view, &format!("get serviceaccount {account}"));
     let restart = kubectl_line(
         view,

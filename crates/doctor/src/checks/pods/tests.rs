@@ -197,8 +197,8 @@ fn allow_shared_nodes(view: &mut View) {
     view.edit_pod_spec(|it| it.affinity = Some(typed(json!({"podAntiAffinity": rules}))));
 }
 
-/// Applies an earlier version of deploy/components/one-node, which used a topology spread
-/// constraint. The required anti-affinity rule of deploy/server stays in place, because
+/// Lets the servers share a node, with a topology spread constraint instead of an anti-affinity.
+/// The required anti-affinity rule of deploy/server stays in place, because
 /// `kubectl apply` does not remove a rule that was added with `kubectl patch`.
 fn allow_shared_nodes_by_spread_constraint(view: &mut View) {
     let rule = json!({"maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "ScheduleAnyway"});
