@@ -129,7 +129,7 @@ networkPolicy:
   extraIngress: []
 
 backup:
-  # Takes scheduled backups, and verifies each with a test restore. The first backup starts immediately. If that first backup fails, Flux rolls back the release, unless you set `disableWaitForJobs` in the HelmRelease.
+  # Takes scheduled backups, and verifies each with a test restore. The first backup starts immediately. If it fails, Flux rolls back the release, unless you set `disableWaitForJobs`.
   enabled: false
   # The backup schedule, in cron syntax.
   schedule: "0 * * * *"

@@ -186,7 +186,7 @@ fn checks_of(severity: Severity) -> String {
 
 fn checks() -> String {
     format!(
-        "`convene doctor` runs the checks below, and prints a fix for each finding. A check with several causes has a row for each. Some warnings of `inject` use these names too. A command that can destroy data is commented out with `#`, so read the condition above it first.\n\n## Errors\n\n{}\n## Warnings\n\n{}",
+        "`convene doctor` runs the checks below, and prints a fix for each finding. A check with several causes has a row for each. Some warnings of `inject` use these names too.\n\n## Errors\n\n{}\n## Warnings\n\n{}",
         checks_of(Severity::Error),
         checks_of(Severity::Warning)
     )
@@ -301,8 +301,7 @@ fn permissions() -> String {
     let sync = table(&columns, rules("deploy/sync/access/access.yaml"));
     format!(
         "This page lists the Kubernetes RBAC permissions that convene uses, and what happens if one is missing. Consul clients need no permissions unless they run [`convene sync`](#convene-sync). The `secure` component has [its own Role](../../deploy/components/secure/access.yaml), which lets it read and write the Secrets that it manages.\n\nThe Consul servers use the Role in [deploy/server/access.yaml](../../deploy/server/access.yaml):\n\n{}\n\
-         Kubernetes normally deletes the [cluster marker](../glossary.md#cluster-marker) together with the last PVC. Without the `get` permission on Pods or PVCs, the marker remains instead. New, empty servers then wait until you [delete it](../runbook.md#no-volume-has-data).\n\n\
-         Three permissions are optional, at the cost shown in the table: `create` on Events, `get` on Services, and `patch` on Pods. The `delete` permission on the ConfigMap is needed only on OpenShift. If you cannot grant one of the other permissions, remove the whole Role instead. convene then [discovers the servers through DNS](../security.md#run-the-servers-without-a-role).\n\n\
+         Three permissions are optional, at the cost shown in the table: `create` on Events, `get` on Services, and `patch` on Pods. So is `delete` on the ConfigMap, except on OpenShift. If you cannot grant one of the other permissions, remove the whole Role instead. convene then [discovers the servers through DNS](../security.md#run-the-servers-without-a-role).\n\n\
          ## Fast failover\n\n\
          `inject --fast-failover` and the Helm value `fastFailover.enabled` add [another Role](../../deploy/components/fast-failover/access.yaml):\n\n{failover}\n\
          ## A label selector\n\n\
@@ -362,7 +361,7 @@ fn values_table() -> String {
 
 fn values() -> String {
     format!(
-        "All values are optional, but set `conveneImage.repository` unless the nodes already have convene's image. To override a value, pass `--set NAME=VALUE`, or put it in a file with the same structure as [values.yaml](../../deploy/values.yaml) and pass `-f FILE`. See [the chart's README](../../deploy/README.md) for examples.\n\n{}",
+        "All values are optional, but set `conveneImage.repository` unless the nodes already have convene's image. See [the chart's README](../../deploy/README.md) for examples.\n\n{}",
         values_table()
     )
 }
