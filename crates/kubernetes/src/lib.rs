@@ -23,7 +23,6 @@ use request::Retry;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use transport::Transport;
@@ -76,18 +75,13 @@ impl From<Error> for Failure {
 
 /// A namespaced Kubernetes resource type.
 pub trait Object:
-    Resource<Scope = NamespaceResourceScope, DynamicType = ()>
-    + Clone
-    + Debug
-    + DeserializeOwned
-    + Serialize
+    Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + DeserializeOwned + Serialize
 {
 }
 
 impl<K> Object for K where
     K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>
         + Clone
-        + Debug
         + DeserializeOwned
         + Serialize
 {
@@ -155,10 +149,6 @@ impl Kube {
     }
 
     fn with_transport(transport: Transport, destination: Destination, retry: Retry) -> Self {
-        let transport = match retry {
-            Retry::Interactive => transport::with_retry_after(transport),
-            Retry::Never | Retry::Backoff => transport,
-        };
         Self {
             client: Client::new(transport, &destination.namespace),
             server: destination.server,

@@ -1,7 +1,7 @@
 //! Decides whether an object that has the name of the cluster marker or of the restart lock is
 //! convene's. Both names derive from the StatefulSet's, so a user may have chosen them too.
 //!
-//! The objects are recognized by their content, because earlier versions did not label them.
+//! The objects are recognized by their content, because stored ones may have no label.
 //!
 //! Also reads which PVCs the marker has released, which `rescue` needs without the servers' rules.
 
@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 /// The cluster marker's current format.
 pub const MARKER_FORMAT: &str = "3";
 
-/// The keys in the cluster marker's `data`, in its current format and in earlier ones.
+/// The keys in the cluster marker's `data`, in any of its formats.
 pub mod marker_key {
     /// The only key that every format has.
     pub const FORMED: &str = "formed";
@@ -43,7 +43,7 @@ pub mod marker_key {
         ADDRESSES,
         LEAVING,
         LEFT_OUT,
-        // Written by earlier versions, and no longer read.
+        // Nothing reads these, but a stored marker may have them, and they are not the user's.
         "bootstrap_expect",
         "generations",
     ];

@@ -1,6 +1,7 @@
 //! Accessors for Pod fields, and the labels and annotations that convene uses on Pods.
 
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition, PodSpec};
+use kube::ResourceExt;
 use std::net::IpAddr;
 use std::time::SystemTime;
 
@@ -25,13 +26,13 @@ pub fn addresses(pod: &Pod) -> Vec<IpAddr> {
     ips.filter_map(|ip| ip.ip.parse().ok()).collect()
 }
 
+pub fn phase(pod: &Pod) -> Option<&str> {
+    pod.status.as_ref()?.phase.as_deref()
+}
+
 /// Whether the Pod is in a terminal phase, so that none of its containers will restart.
 pub fn has_terminated(pod: &Pod) -> bool {
-    let phase = pod
-        .status
-        .as_ref()
-        .and_then(|status| status.phase.as_deref());
-    matches!(phase, Some("Succeeded" | "Failed"))
+    matches!(phase(pod), Some("Succeeded" | "Failed"))
 }
 
 /// Returns the statuses of the Pod's init containers, followed by those of its other containers.
@@ -64,17 +65,14 @@ pub fn is_terminating(pod: &Pod) -> bool {
 }
 
 pub fn annotation<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
-    pod.metadata
-        .annotations
-        .as_ref()?
-        .get(name)
-        .map(String::as_str)
+    pod.annotations().get(name).map(String::as_str)
 }
 
 /// Returns the StatefulSet revision that the Pod was created from.
 pub fn revision(pod: &Pod) -> Option<&str> {
-    let labels = pod.metadata.labels.as_ref()?;
-    labels.get("controller-revision-hash").map(String::as_str)
+    pod.labels()
+        .get("controller-revision-hash")
+        .map(String::as_str)
 }
 
 pub fn is_ready(pod: &Pod) -> bool {
@@ -83,17 +81,17 @@ pub fn is_ready(pod: &Pod) -> bool {
 
 /// Whether the Pod has a condition of this type with the status True.
 pub fn has_condition(pod: &Pod, type_: &str) -> bool {
-    let mut conditions = pod
-        .status
-        .iter()
-        .flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == type_ && condition.status == "True")
+    condition(pod, type_).is_some_and(|condition| condition.status == "True")
 }
 
 /// Returns the Pod's condition of this type, if it exists and is not True.
 pub fn unmet_condition<'a>(pod: &'a Pod, type_: &str) -> Option<&'a PodCondition> {
-    let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
-    conditions.find(|condition| condition.type_ == type_ && condition.status != "True")
+    condition(pod, type_).filter(|condition| condition.status != "True")
+}
+
+fn condition<'a>(pod: &'a Pod, type_: &str) -> Option<&'a PodCondition> {
+    let conditions = pod.status.as_ref()?.conditions.as_ref()?;
+    conditions.iter().find(|condition| condition.type_ == type_)
 }
 
 /// Whether the Pod has a volume for this PVC.

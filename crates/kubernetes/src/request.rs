@@ -4,12 +4,13 @@ use super::RequestError;
 use crate::{Error, Kube, TIMEOUT};
 use convene_report::error_chain;
 use convene_report::metrics::METRICS;
-use hyper::{Request, StatusCode};
+use hyper::header::RETRY_AFTER;
+use hyper::{Request, Response, StatusCode};
 use k8s_openapi::api::core::v1::Pod;
 use kube::Resource;
 use kube::client::Body;
 use kube::core::request::Error::BuildRequest;
-use kube::core::response::{Status, reason};
+use kube::core::response::{Status, StatusDetails, reason};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::borrow::Cow;
@@ -53,8 +54,7 @@ pub(super) enum Retry {
     Interactive,
 }
 
-/// A request, and how its errors describe it. It has no type parameters, so the code that sends it
-/// is compiled only once.
+/// A request, and how its errors describe it.
 pub(super) struct Call<'a> {
     /// The component that must respond: the API server, its authorizer, or a Pod behind its proxy.
     /// Timeouts are tracked per target.
@@ -202,16 +202,13 @@ impl Kube {
             _ => None,
         };
         let request_error = |message| call.error(code, message);
+        let server = self.describe_server();
         let error = match result {
             Ok(Ok(body)) => return Ok(body),
             // A gateway's 403, 404 or 409 says nothing about the object or the permissions.
-            Ok(Err(kube::Error::Api(status))) if status.reason == GATEWAY_ERROR => {
-                let server = self.describe_server();
-                Error::Failed(request_error(format!(
-                    "{server} returned {}",
-                    status.message
-                )))
-            }
+            Ok(Err(kube::Error::Api(status))) if status.reason == GATEWAY_ERROR => Error::Failed(
+                request_error(format!("{server} returned {}", status.message)),
+            ),
             Ok(Err(kube::Error::Api(status))) if call.may_be_missing && status.is_not_found() => {
                 return Err(Error::Missing {
                     name: name.to_owned(),
@@ -233,31 +230,23 @@ impl Kube {
                     });
                 }
                 if status.code == StatusCode::UNAUTHORIZED.as_u16() {
-                    Error::Unauthorized(request_error(format!(
-                        "{}: {}",
-                        self.describe_server(),
-                        status.message
-                    )))
+                    Error::Unauthorized(request_error(format!("{server}: {}", status.message)))
                 } else if status.is_forbidden() {
                     Error::Forbidden(request_error(status.message))
                 } else if status.message.trim().is_empty() {
                     Error::Failed(request_error(format!(
-                        "{} returned HTTP {}",
-                        self.describe_server(),
+                        "{server} returned HTTP {}",
                         status.code
                     )))
                 } else {
                     Error::Failed(request_error(status.message.trim().to_owned()))
                 }
             }
-            Ok(Err(error)) => Error::Failed(request_error(format!(
-                "{}: {}",
-                self.describe_server(),
-                error_chain(&error)
-            ))),
+            Ok(Err(error)) => {
+                Error::Failed(request_error(format!("{server}: {}", error_chain(&error))))
+            }
             Err(_) => Error::Failed(request_error(format!(
-                "{} did not respond within {} ms",
-                self.describe_server(),
+                "{server} did not respond within {} ms",
                 time_limit.as_millis()
             ))),
         };
@@ -315,6 +304,11 @@ impl Kube {
     /// the response's status code.
     async fn send_once(&self, request: &Request<Vec<u8>>) -> kube::Result<String> {
         let response = self.client.send(request.clone().map(Body::from)).await?;
+        if self.retry == Retry::Interactive
+            && let Some(status) = throttling_error(&response)
+        {
+            return Err(kube::Error::Api(status.boxed()));
+        }
         let code = response.status();
         let body = response.into_body().collect_bytes().await?;
         // A container's log can have any bytes.
@@ -344,6 +338,29 @@ fn parse_error(code: u16, body: &str) -> Status {
         None => format!("HTTP {code}"),
     };
     Status::failure(&message, GATEWAY_ERROR).with_code(code)
+}
+
+/// Converts a 429 or 5xx response with a `Retry-After` header into an API error that carries the
+/// delay. A throttled response has no `Status` body.
+fn throttling_error(response: &Response<Body>) -> Option<Status> {
+    let code = response.status();
+    if code != StatusCode::TOO_MANY_REQUESTS && !code.is_server_error() {
+        return None;
+    }
+    let header = response.headers().get(RETRY_AFTER)?;
+    let seconds: u32 = header.to_str().ok()?.parse().ok()?;
+    let details = StatusDetails {
+        name: String::new(),
+        group: String::new(),
+        kind: String::new(),
+        uid: String::new(),
+        causes: Vec::new(),
+        // At least 1, because zero would mean that there was no header.
+        retry_after_seconds: seconds.max(1),
+    };
+    let message = format!("the API server is overloaded ({code}), try again later");
+    let status = Status::failure(&message, "").with_code(code.as_u16());
+    Some(status.with_details(details))
 }
 
 /// Returns the `Retry-After` delay that the API server requested, if any.

@@ -10,23 +10,21 @@ use convene_report::error_chain;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
-use hyper::header::RETRY_AFTER;
 use hyper::rt::{Read, Write};
-use hyper::{Request, Response, StatusCode, Uri};
+use hyper::{Request, Response, Uri};
 use hyper_timeout::TimeoutConnector;
 use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::client::legacy::connect::proxy::{SocksV5, Tunnel};
-use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
+use hyper_util::client::legacy::connect::{Connection, HttpConnector};
 use hyper_util::client::proxy::matcher::Matcher;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use kube::Config;
 use kube::client::{Body, ConfigExt};
-use kube::core::response::{Status, StatusDetails};
 use std::net::SocketAddr;
 use std::time::Duration;
 use std::vec;
-use tower::util::{BoxCloneSyncService, BoxService};
-use tower::{BoxError, Service, ServiceBuilder, ServiceExt, service_fn};
+use tower::util::BoxService;
+use tower::{BoxError, Service, ServiceBuilder, service_fn};
 
 /// How long a list or a watch may go without receiving data. This is just above the 40 s after
 /// which the API server closes a watch. kube-runtime drops an idle watch after 45 s without
@@ -35,20 +33,6 @@ const READ_TIMEOUT: Duration = Duration::from_secs(43);
 
 pub type Transport = BoxService<Request<Body>, Response<Incoming>, BoxError>;
 
-/// Opens connections, directly or through a proxy. The type is erased because hyper's client would
-/// otherwise be compiled into the binary once for each kind of proxy.
-type Connector = BoxCloneSyncService<Uri, Box<dyn ConnectedStream>, BoxError>;
-
-trait ConnectedStream: Connection + Read + Write + Send + Unpin {}
-
-impl<T: Connection + Read + Write + Send + Unpin> ConnectedStream for T {}
-
-impl Connection for Box<dyn ConnectedStream> {
-    fn connected(&self) -> Connected {
-        self.as_ref().connected()
-    }
-}
-
 /// [`Dns::new`] or [`Dns::for_cli`]. It is called for each lookup, to pick up a changed
 /// resolv.conf.
 pub type NewDns = fn(&[SocketAddr]) -> Dns;
@@ -56,66 +40,26 @@ pub type NewDns = fn(&[SocketAddr]) -> Dns;
 /// Builds a transport to the API server in `config`, through its proxy if it has one.
 pub fn build(config: &Config, new_dns: NewDns) -> Result<Transport, Error> {
     convene_network::tls::install_provider();
-    connector(config, new_dns)
-        .and_then(|connector| with_connector(connector, config))
-        .map_err(|error| Error::NoAccess(error_chain(&error)))
+    with_proxy(config, new_dns).map_err(|error| Error::NoAccess(error_chain(&error)))
 }
 
-fn connector(config: &Config, new_dns: NewDns) -> kube::Result<Connector> {
+fn with_proxy(config: &Config, new_dns: NewDns) -> kube::Result<Transport> {
     let mut tcp = HttpConnector::new_with_resolver(service_fn(move |name| resolve(name, new_dns)));
     tcp.enforce_http(false);
     let Some(proxy) = &config.proxy_url else {
-        return Ok(boxed(tcp));
+        return with_connector(tcp, config);
     };
     match proxy.scheme_str() {
-        Some("socks5" | "socks5h") => Ok(boxed(SocksV5::new(proxy.clone(), tcp))),
-        Some("http") => Ok(boxed(tunnel(proxy, tcp, config))),
+        Some("socks5" | "socks5h") => with_connector(SocksV5::new(proxy.clone(), tcp), config),
+        Some("http") => with_connector(tunnel(proxy, tcp, config), config),
         Some("https") => {
             let tls = config.rustls_https_connector_with_connector(tcp)?;
-            Ok(boxed(tunnel(proxy, tls, config)))
+            with_connector(tunnel(proxy, tls, config), config)
         }
         _ => Err(kube::Error::ProxyProtocolUnsupported {
             proxy_url: Box::new(proxy.clone()),
         }),
     }
-}
-
-/// Converts a 429 or 5xx response with a `Retry-After` header into an API error that carries the
-/// delay. kube discards response headers, and a throttled response has no `Status` body.
-pub fn with_retry_after(transport: Transport) -> Transport {
-    transport.map_result(retry_after_to_error).boxed()
-}
-
-fn retry_after_to_error(
-    result: Result<Response<Incoming>, BoxError>,
-) -> Result<Response<Incoming>, BoxError> {
-    let response = result?;
-    let code = response.status();
-    if code != StatusCode::TOO_MANY_REQUESTS && !code.is_server_error() {
-        return Ok(response);
-    }
-    let seconds = response
-        .headers()
-        .get(RETRY_AFTER)
-        .and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
-    let Some(seconds) = seconds else {
-        return Ok(response);
-    };
-    let status = Status {
-        code: code.as_u16(),
-        message: format!("the API server is overloaded ({code}), try again later"),
-        details: Some(StatusDetails {
-            name: String::new(),
-            group: String::new(),
-            kind: String::new(),
-            uid: String::new(),
-            causes: Vec::new(),
-            // At least 1, because zero would mean that there was no header.
-            retry_after_seconds: seconds.max(1),
-        }),
-        ..Status::default()
-    };
-    Err(kube::Error::Api(status.boxed()).into())
 }
 
 /// Resolves a host name. The connector replaces port 0 with the port of the URL.
@@ -154,21 +98,14 @@ fn tunnel<C>(proxy: &Uri, connector: C, config: &Config) -> Tunnel<C> {
     }
 }
 
-fn boxed<C>(connector: C) -> Connector
+/// Adds TLS, timeouts, connection pooling and authentication to a connector.
+fn with_connector<C>(connector: C, config: &Config) -> kube::Result<Transport>
 where
     C: Service<Uri> + Clone + Send + Sync + 'static,
-    C::Response: ConnectedStream + 'static,
+    C::Response: Connection + Read + Write + Send + Unpin + 'static,
     C::Future: Send + 'static,
     C::Error: std::error::Error + Send + Sync + 'static,
 {
-    let connector = connector
-        .map_response(|stream| Box::new(stream) as Box<dyn ConnectedStream>)
-        .map_err(BoxError::from);
-    BoxCloneSyncService::new(connector)
-}
-
-/// Adds TLS, timeouts, connection pooling and authentication to a connector.
-fn with_connector(connector: Connector, config: &Config) -> kube::Result<Transport> {
     let auth = config.auth_layer()?;
     let mut connector =
         TimeoutConnector::new(config.rustls_https_connector_with_connector(connector)?);

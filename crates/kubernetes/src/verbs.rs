@@ -1,6 +1,6 @@
 //! Reads, lists, writes and watches objects.
 
-use crate::request::{API_SERVER, Call};
+use crate::request::Call;
 use crate::{Error, Kube, Object, TIMEOUT};
 use futures_util::Stream;
 use k8s_openapi::api::core::v1::{Event, Pod};
@@ -110,15 +110,6 @@ impl Kube {
                 return Err(call.failure(format!("the list has more than {MAX_PAGES} pages")));
             }
         }
-    }
-
-    /// Whether the namespace has any object of a resource in the core API group, such as
-    /// `limitranges`. The response stays untyped to keep that resource's type out of the binary.
-    pub async fn has_any(&self, resource: &str) -> Result<bool, Error> {
-        let url = format!("/api/v1/namespaces/{}/{resource}?limit=1", self.namespace);
-        let list = self.get_text(API_SERVER, resource, &url).await?;
-        let list: Value = serde_json::from_str(&list).unwrap_or_default();
-        Ok(list.pointer("/items/0").is_some())
     }
 
     /// Returns a container's log of the last ten minutes. For a container in `CrashLoopBackOff`,
