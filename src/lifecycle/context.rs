@@ -176,9 +176,8 @@ impl<Volume: ?Sized> Context<Volume> {
         if let Ok(Err(error)) = timeout(TOKEN_TEST_TIMEOUT, self.consul.agent_self()).await
             && error.is_unknown_token()
             && let Some(token) = self.read_bootstrap_token().await
-            && token != shared.get()
+            && shared.send_replace(token.clone()) != token
         {
-            shared.set(token);
             info!("using the new ACL bootstrap token from its Secret");
         }
     }

@@ -188,6 +188,13 @@ impl AgentConfig {
         }
     }
 
+    /// The items of the list at `path`.
+    fn list(&self, path: &str) -> &[Value] {
+        self.get(path)
+            .and_then(Value::as_array)
+            .map_or(&[], Vec::as_slice)
+    }
+
     /// The port at `path`, unless it is disabled.
     pub fn port(&self, path: &str) -> Option<u16> {
         self.number(path)?.try_into().ok().filter(|port| *port > 0)
@@ -263,10 +270,8 @@ impl AgentConfig {
 
     /// The entries of `retry_join`.
     pub fn joins(&self) -> Vec<&str> {
-        self.get("retry_join")
-            .and_then(Value::as_array)
-            .into_iter()
-            .flatten()
+        self.list("retry_join")
+            .iter()
             .filter_map(Value::as_str)
             .map(str::trim)
             .filter(|entry| !entry.is_empty())
@@ -275,8 +280,9 @@ impl AgentConfig {
 
     /// Whether `serf_lan_allowed_cidrs` admits a member at this address. An empty list admits all.
     pub fn allows_gossip_with(&self, ip: IpAddr) -> bool {
-        let list = self.get("serf_lan_allowed_cidrs").and_then(Value::as_array);
-        let networks: Vec<IpNet> = (list.into_iter().flatten())
+        let networks: Vec<IpNet> = self
+            .list("serf_lan_allowed_cidrs")
+            .iter()
             .filter_map(|entry| entry.as_str()?.trim().parse().ok())
             .collect();
         networks.is_empty() || networks.iter().any(|network| network.contains(&ip))
@@ -329,9 +335,9 @@ impl AgentConfig {
 
     /// Whether a watch has the type `event`.
     pub fn has_event_watch(&self) -> bool {
-        let watches = self.get("watches").and_then(Value::as_array);
-        let mut watches = watches.into_iter().flatten();
-        watches.any(|watch| watch.get("type").is_some_and(|kind| kind == "event"))
+        self.list("watches")
+            .iter()
+            .any(|watch| watch.get("type").is_some_and(|kind| kind == "event"))
     }
 
     /// The datacenter's name in lowercase, as Consul uses it.

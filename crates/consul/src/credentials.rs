@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use tokio::sync::watch;
 
 /// A sensitive string, such as an ACL token or a private key. Its `Debug` output is redacted.
 /// Unrelated to the Kubernetes resource of the same name.
@@ -28,25 +28,7 @@ pub enum TokenSource {
 }
 
 /// A token that can be replaced in all clones of a client.
-#[derive(Debug, Clone)]
-pub struct SharedToken(Arc<Mutex<Secret>>);
-
-impl SharedToken {
-    pub fn new(token: Secret) -> Self {
-        Self(Arc::new(token.into()))
-    }
-
-    pub fn get(&self) -> Secret {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
-    }
-
-    pub fn set(&self, token: Secret) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = token;
-    }
-}
+pub type SharedToken = watch::Sender<Secret>;
 
 /// TLS client settings. The files are read on every request, because they may be rotated at any
 /// time.
@@ -75,11 +57,11 @@ impl fmt::Debug for Secret {
 /// Lists the CA certificate files. As in Consul, `ca_file` takes precedence over `ca_path`, and
 /// `ca_path` is searched recursively.
 pub(crate) fn ca_files(tls: &Tls) -> Result<Vec<PathBuf>, Error> {
-    let mut files: Vec<PathBuf> = tls.ca_file.iter().cloned().collect();
-    let mut directories: Vec<PathBuf> = tls.ca_path.iter().cloned().collect();
-    if !files.is_empty() {
-        return Ok(files);
+    if let Some(file) = &tls.ca_file {
+        return Ok(vec![file.clone()]);
     }
+    let mut files = Vec::new();
+    let mut directories = Vec::from_iter(tls.ca_path.clone());
     while let Some(directory) = directories.pop() {
         let entries = std::fs::read_dir(&directory)
             .map_err(|error| file_error(&directory, error.to_string()))?;
@@ -110,7 +92,7 @@ pub(crate) fn file_error(path: &Path, reason: String) -> Error {
 pub(crate) fn load_token(token: &TokenSource) -> Result<Option<Secret>, Error> {
     let text = match token {
         TokenSource::Inline(secret) => secret.0.clone(),
-        TokenSource::Shared(shared) => shared.get().0,
+        TokenSource::Shared(shared) => shared.borrow().0.clone(),
         TokenSource::File(path) => match std::fs::read_to_string(path) {
             Ok(text) => text,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),

@@ -6,15 +6,15 @@
 #[cfg(test)]
 mod tests;
 
+use crate::ip_from_octets;
 use aws_lc_rs::aead::{
     AES_128_GCM, AES_192_GCM, AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey,
 };
-use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use weezl::{BitOrder, LzwStatus};
 
@@ -198,8 +198,7 @@ impl Encryption {
         let length = u32::try_from(length).map_err(io::Error::other)?;
         let header = [&[ENCRYPTED][..], &length.to_be_bytes()].concat();
         let mut nonce = [0; NONCE_LEN];
-        SystemRandom::new()
-            .fill(&mut nonce)
+        aws_lc_rs::rand::fill(&mut nonce)
             .and_then(|()| {
                 let nonce = Nonce::assume_unique_for_key(nonce);
                 key.seal_in_place_append_tag(nonce, Aad::from(&header), &mut message)
@@ -243,11 +242,7 @@ fn cipher(key: &[u8]) -> Option<LessSafeKey> {
 impl GossipMember {
     /// The member's gossip address. IPv4-mapped IPv6 addresses, which Go may send, become IPv4.
     pub fn address(&self) -> Option<SocketAddr> {
-        let ip = <[u8; 4]>::try_from(self.addr.as_slice())
-            .map(IpAddr::from)
-            .or_else(|_| <[u8; 16]>::try_from(self.addr.as_slice()).map(IpAddr::from))
-            .ok()?;
-        Some(SocketAddr::new(ip.to_canonical(), self.port))
+        Some(SocketAddr::new(ip_from_octets(&self.addr)?, self.port))
     }
 
     pub fn node_id(&self) -> Option<String> {

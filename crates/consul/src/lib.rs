@@ -33,6 +33,7 @@ use nix::unistd::Pid;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
 use std::io::{self, ErrorKind};
 use std::iter::successors;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use uuid::fmt::Hyphenated;
 
@@ -66,6 +67,14 @@ fn parent_of(pid: Pid) -> Option<Pid> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"))?;
     parent.trim().parse().ok().map(Pid::from_raw)
+}
+
+/// Converts 4 or 16 bytes to an address. An IPv4-mapped IPv6 address becomes IPv4.
+fn ip_from_octets(octets: &[u8]) -> Option<IpAddr> {
+    match <[u8; 4]>::try_from(octets) {
+        Ok(v4) => Some(v4.into()),
+        Err(_) => Some(IpAddr::from(<[u8; 16]>::try_from(octets).ok()?).to_canonical()),
+    }
 }
 
 /// Percent-encodes `text` for use as a URL path segment or query value.

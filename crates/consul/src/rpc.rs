@@ -14,7 +14,7 @@ use crate::tls::{PeerVerifier, client_config, tls_config, tls_error};
 use crate::{AgentClient, CaRoots, DataIndexes, Error, RaftServer, RaftStats};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -374,7 +374,7 @@ impl Connection {
             id: id.to_owned(),
             ..self.base_arguments()
         };
-        self.call::<serde::de::IgnoredAny>("Operator.RaftRemovePeerByID", &arguments)
+        self.call::<IgnoredAny>("Operator.RaftRemovePeerByID", &arguments)
             .await
             .map(drop)
     }
@@ -430,23 +430,19 @@ impl Connection {
             .and_then(|header| Ok([header, arguments?].concat()))
             .map_err(|error| self.unexpected(error))?;
         self.write(&request).await?;
-        let waited = self.timeout;
+        let (url, waited) = (self.address.to_string(), self.timeout);
         let response = async {
-            let ResponseHeader { error } = self.read().await?;
-            // An error response still has a result, which must be consumed.
-            if error.is_empty() {
-                self.read().await.map(Ok)
-            } else {
-                self.read().await.map(|serde::de::IgnoredAny| Err(error))
+            let ResponseHeader { error: message } = self.read().await?;
+            if message.is_empty() {
+                return self.read().await;
             }
+            // An error response still has a result, which must be consumed.
+            self.read::<IgnoredAny>().await?;
+            let url = url.clone();
+            Err(Error::Rpc { url, message })
         };
         let response = timeout(waited, response).await;
-        let url = self.address.to_string();
-        let response = response.map_err(|_| Error::Timeout {
-            url: url.clone(),
-            waited,
-        })??;
-        response.map_err(|message| Error::Rpc { url, message })
+        response.unwrap_or(Err(Error::Timeout { url, waited }))
     }
 
     async fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {

@@ -1,11 +1,12 @@
 //! Finds an agent's listen address through `/proc`. The configured address may be a go-sockaddr
 //! template, which only Consul can evaluate.
 
-use crate::proc_entries;
+use crate::{ip_from_octets, proc_entries};
+use data_encoding::HEXUPPER_PERMISSIVE;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 /// The code of the `LISTEN` state in `/proc/net/tcp`.
@@ -128,17 +129,13 @@ fn parse_socket(line: &str, port: u16) -> Option<(String, IpAddr)> {
         return None;
     }
     // The kernel prints an address as 32-bit words in host byte order.
-    let word = |number: usize| {
-        let digits = ip.get(8 * number..8 * number + 8)?;
-        Some(u32::from_str_radix(digits, 16).ok()?.to_ne_bytes())
-    };
-    let ip = match ip.len() {
-        8 => IpAddr::from(Ipv4Addr::from(word(0)?)),
-        _ => {
-            let parts = [word(0)?, word(1)?, word(2)?, word(3)?].concat();
-            IpAddr::from(Ipv6Addr::from(<[u8; 16]>::try_from(parts).ok()?)).to_canonical()
-        }
-    };
+    let printed = HEXUPPER_PERMISSIVE.decode(ip.as_bytes()).ok()?;
+    let (words, _) = printed.as_chunks();
+    let octets: Vec<u8> = words
+        .iter()
+        .flat_map(|word| u32::from_be_bytes(*word).to_ne_bytes())
+        .collect();
+    let ip = ip_from_octets(&octets)?;
     Some((format!("socket:[{}]", fields.get(9)?), ip))
 }
 

@@ -160,7 +160,7 @@ pub fn diagnose_certificate(tls: &Tls, server_name: &str) -> Option<Failure> {
         None => format!(
             "{}. Issue a new one from the servers' CA, for example with `consul tls cert create \
              -server`",
-            verify_own_certificate(tls, &certificates.ca_bundle, identity, server_name).err()?
+            check_own_certificate(tls, &certificates, server_name).err()?
         ),
     };
     let message = format!(
@@ -175,45 +175,40 @@ pub fn diagnose_certificate(tls: &Tls, server_name: &str) -> Option<Failure> {
 /// a new key. False if a file is unreadable, if no CA is configured, or if the certificate has any
 /// other fault.
 pub fn is_certificate_untrusted(tls: &Tls, server_name: &str) -> bool {
-    let Ok(Certificates {
-        ca_bundle,
-        identity: Some(identity),
-    }) = Certificates::read(tls)
-    else {
-        return false;
-    };
-    let (Ok(verifier), Ok(chain), Ok(name)) = (
-        PeerVerifier::new(tls, &ca_bundle),
-        parse_certificates(&identity),
-        ServerName::try_from(server_name),
-    ) else {
-        return false;
-    };
-    let Some((leaf, intermediates)) = chain.split_first() else {
+    let Ok(certificates) = Certificates::read(tls) else {
         return false;
     };
     matches!(
-        verifier.verify_server_cert(leaf, intermediates, &name, &[], UnixTime::now()),
-        Err(rustls::Error::InvalidCertificate(
+        rejection_by_peers(tls, &certificates, server_name),
+        Ok(Some(rustls::Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature
-        ))
+        )))
     )
 }
 
-fn verify_own_certificate(
-    tls: &Tls,
-    ca_bundle: &[u8],
-    identity: &[u8],
-    name: &str,
-) -> Result<(), Error> {
-    let verifier = PeerVerifier::new(tls, ca_bundle)?;
-    if let [leaf, intermediates @ ..] = &parse_certificates(identity)?[..] {
-        let name = ServerName::try_from(name).map_err(tls_error)?;
-        verifier
-            .verify_server_cert(leaf, intermediates, &name, &[], UnixTime::now())
-            .map_err(tls_error)?;
+/// Checks that a server's peers accept its certificate, and that convene can present it.
+fn check_own_certificate(tls: &Tls, certificates: &Certificates, name: &str) -> Result<(), Error> {
+    match rejection_by_peers(tls, certificates, name)? {
+        Some(error) => Err(tls_error(error)),
+        None => tls_config(tls, certificates).map(drop),
     }
-    client_config(verifier, Some(identity)).map(drop)
+}
+
+/// Returns why a peer with the same TLS settings would reject a server's own certificate. `None`
+/// if it would accept it, or if there is no certificate.
+fn rejection_by_peers(
+    tls: &Tls,
+    certificates: &Certificates,
+    name: &str,
+) -> Result<Option<rustls::Error>, Error> {
+    let verifier = PeerVerifier::new(tls, &certificates.ca_bundle)?;
+    let chain = parse_certificates(certificates.identity.as_deref().unwrap_or_default())?;
+    let Some((leaf, intermediates)) = chain.split_first() else {
+        return Ok(None);
+    };
+    let name = ServerName::try_from(name).map_err(tls_error)?;
+    let result = verifier.verify_server_cert(leaf, intermediates, &name, &[], UnixTime::now());
+    Ok(result.err())
 }
 
 fn parse_certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {

@@ -389,8 +389,8 @@ impl SecretsController {
         new: &consul::credentials::Secret,
     ) -> Result<(), Error> {
         self.write_file(TOKEN_FILE, &new.0)?;
-        let id = api.accessor_id(old).await?;
-        let id = id.map(|id| format!(" (accessor ID {id})"));
+        let details = api.read_token(old).await?;
+        let id = details.map(|token| format!(" (accessor ID {})", token.accessor_id));
         tokens::replace_management_token(&self.objects, &old.0, &new.0).await?;
         self.warn_deduplicated(
             Reason::ManagementTokenReplaced,

@@ -46,9 +46,9 @@ pub enum UnfitIssuer {
     NotForServers,
 }
 
-/// When a CA certificate expires, and its total validity period. Ordered by expiry.
+/// When a certificate expires, and its total validity period. Ordered by expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct CaValidity {
+pub struct Validity {
     pub expiry: Timestamp,
     pub lifetime: SignedDuration,
 }
@@ -98,8 +98,8 @@ pub fn check_issuer(der: &[u8], now: UnixTime) -> Result<(), UnfitIssuer> {
     if !is_ca || !may_sign {
         return Err(UnfitIssuer::NotACa);
     }
-    check_server_use(der, now).map_err(|error| match (error, not_after(der)) {
-        (CertificateError::Expired, Some(expiry)) => UnfitIssuer::Expired(expiry),
+    check_server_use(der, now).map_err(|error| match (error, validity(&certificate)) {
+        (CertificateError::Expired, Some(validity)) => UnfitIssuer::Expired(validity.expiry),
         (CertificateError::NotValidYet, _) => UnfitIssuer::NotValidYet,
         _ => UnfitIssuer::NotForServers,
     })
@@ -111,7 +111,7 @@ pub fn check_issuer(der: &[u8], now: UnixTime) -> Result<(), UnfitIssuer> {
 ///
 /// Other CAs in the bundle don't count, so a half-finished rotation still reports the old CA.
 /// Signatures are not verified, so the result is no reason to trust the certificate.
-pub fn ca_validity(chain: &[u8], ca_bundle: &[u8]) -> Option<CaValidity> {
+pub fn ca_validity(chain: &[u8], ca_bundle: &[u8]) -> Option<Validity> {
     let (chain, roots) = (decode(chain), decode(ca_bundle));
     let (chain, roots) = (parse_all(&chain), parse_all(&roots));
     let (mut current, intermediates) = chain.split_first()?;
@@ -135,7 +135,8 @@ pub fn ca_validity(chain: &[u8], ca_bundle: &[u8]) -> Option<CaValidity> {
     path_ends.into_iter().max()
 }
 
-fn decode(pem: &[u8]) -> Vec<CertificateDer<'static>> {
+/// Decodes the certificates in a PEM bundle, and skips malformed blocks.
+pub fn decode(pem: &[u8]) -> Vec<CertificateDer<'static>> {
     CertificateDer::pem_slice_iter(pem).flatten().collect()
 }
 
@@ -156,66 +157,56 @@ fn find_issuer<'a, 'der>(
         certificate
             .iter_extensions()
             .find_map(|extension| match extension.parsed_extension() {
-                ParsedExtension::AuthorityKeyIdentifier(id) => id.key_identifier.as_ref(),
+                ParsedExtension::AuthorityKeyIdentifier(id) => Some(id.key_identifier.as_ref()?.0),
                 _ => None,
             });
-    let has_other_key = |candidate: &X509Certificate<'_>| {
-        candidate.iter_extensions().any(|extension| {
-            matches!(extension.parsed_extension(), ParsedExtension::SubjectKeyIdentifier(id)
-                if key_id.is_some_and(|key_id| key_id != id))
-        })
-    };
     candidates
         .iter()
         .filter(|candidate| candidate.subject().as_raw() == certificate.issuer().as_raw())
-        .filter(|candidate| !has_other_key(candidate))
+        .filter(|candidate| {
+            key_id
+                .zip(subject_key_id(candidate))
+                .is_none_or(|(wanted, own)| wanted == own)
+        })
         .max_by_key(|candidate| candidate.validity().not_after.timestamp())
 }
 
-fn validity(certificate: &X509Certificate<'_>) -> Option<CaValidity> {
+/// Returns the ID of a certificate's own key, if it has one.
+pub fn subject_key_id<'der>(certificate: &X509Certificate<'der>) -> Option<&'der [u8]> {
+    certificate
+        .iter_extensions()
+        .find_map(|extension| match extension.parsed_extension() {
+            ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0),
+            _ => None,
+        })
+}
+
+fn validity(certificate: &X509Certificate<'_>) -> Option<Validity> {
     let start = certificate.validity().not_before.timestamp();
     let end = certificate.validity().not_after.timestamp();
-    Some(CaValidity {
+    Some(Validity {
         expiry: Timestamp::from_second(end).ok()?,
         lifetime: SignedDuration::from_secs(end - start),
     })
 }
 
-/// Returns the expiry time of each certificate in a PEM bundle.
-pub fn expiry_times(pem: &str) -> impl Iterator<Item = Timestamp> {
-    CertificateDer::pem_slice_iter(pem.as_bytes()).filter_map(|der| not_after(&der.ok()?))
-}
-
-/// Returns the total validity period of the first certificate in a PEM bundle.
-pub fn lifetime(pem: &str) -> Option<SignedDuration> {
-    let der = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
-    let (_, certificate) = parse_x509_certificate(&der).ok()?;
-    let validity = certificate.validity();
-    let seconds = validity.not_after.timestamp() - validity.not_before.timestamp();
-    Some(SignedDuration::from_secs(seconds))
+/// Returns the validity of the first readable certificate in a PEM bundle.
+pub fn leaf_validity(pem: &str) -> Option<Validity> {
+    validity(parse_all(&decode(pem.as_bytes())).first()?)
 }
 
 /// Whether a PEM certificate chain may authenticate a TLS client. As in Go, a certificate without
 /// any extended key usage allows everything.
 pub fn allows_client_auth(pem: &str) -> bool {
-    let forbids = |der: &[u8]| {
-        let (_, certificate) = parse_x509_certificate(der).ok()?;
-        let usage = certificate.extended_key_usage().ok()??.value;
-        Some(!usage.client_auth && !usage.any)
-    };
-    CertificateDer::pem_slice_iter(pem.as_bytes())
-        .flatten()
-        .all(|der| forbids(&der) != Some(true))
-}
-
-fn not_after(certificate: &[u8]) -> Option<Timestamp> {
-    let (_, certificate) = parse_x509_certificate(certificate).ok()?;
-    Timestamp::from_second(certificate.validity().not_after.timestamp()).ok()
+    parse_all(&decode(pem.as_bytes()))
+        .iter()
+        .filter_map(|certificate| certificate.extended_key_usage().ok().flatten())
+        .all(|usage| usage.value.client_auth || usage.value.any)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Unsupported, ca_validity, find_unsupported};
+    use super::{Unsupported, ca_validity, find_unsupported, leaf_validity};
     use rcgen::{
         BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd,
     };
@@ -295,19 +286,18 @@ mod tests {
 
     #[test]
     fn expiry_is_parsed_from_utc_time_and_generalized_time() {
-        let mut bundle = String::new();
-        for year in [2049, 2050] {
+        let [utc, generalized] = [2049, 2050].map(|year| {
             let mut params = CertificateParams::default();
             params.not_before = date_time_ymd(2049, 3, 3);
             params.not_after = date_time_ymd(year, 3, 4);
             let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
-            bundle += &pem::encode(&pem::Pem::new("CERTIFICATE", certificate.der().to_vec()));
-        }
-        let expiries: Vec<_> = super::expiry_times(&bundle)
-            .map(|expiry| expiry.to_string())
-            .collect();
-        assert_eq!(expiries, ["2049-03-04T00:00:00Z", "2050-03-04T00:00:00Z"]);
-        assert_eq!(super::lifetime(&bundle).unwrap().as_hours(), 24);
-        assert_eq!(super::expiry_times("no certificate").count(), 0);
+            pem::encode(&pem::Pem::new("CERTIFICATE", certificate.der().to_vec()))
+        });
+        let expiry = |pem| leaf_validity(pem).unwrap().expiry.to_string();
+        assert_eq!(expiry(&utc), "2049-03-04T00:00:00Z");
+        assert_eq!(expiry(&generalized), "2050-03-04T00:00:00Z");
+        let bundle = format!("{utc}{generalized}");
+        assert_eq!(leaf_validity(&bundle).unwrap().lifetime.as_hours(), 24);
+        assert_eq!(leaf_validity("no certificate"), None);
     }
 }

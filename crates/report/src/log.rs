@@ -125,28 +125,21 @@ fn queue() -> MutexGuard<'static, Option<(NonBlocking, WorkerGuard)>> {
 const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A rate limiter for a repeated log message.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct LogRateLimiter {
-    next_allowed_at: Instant,
+    logged_at: Option<Instant>,
 }
 
 impl LogRateLimiter {
     /// Whether to log the message now. The first call returns true.
     pub fn allows(&mut self) -> bool {
-        let now = Instant::now();
-        let allows = now >= self.next_allowed_at;
+        let allows = self
+            .logged_at
+            .is_none_or(|time| time.elapsed() >= REPEAT_INTERVAL);
         if allows {
-            self.next_allowed_at = now + REPEAT_INTERVAL;
+            self.logged_at = Some(Instant::now());
         }
         allows
-    }
-}
-
-impl Default for LogRateLimiter {
-    fn default() -> Self {
-        Self {
-            next_allowed_at: Instant::now(),
-        }
     }
 }
 

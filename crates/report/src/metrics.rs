@@ -4,7 +4,7 @@ use crate::Reason;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 use std::sync::atomic::AtomicU64;
 use std::sync::{LazyLock, Mutex, PoisonError};
@@ -132,20 +132,18 @@ impl Metrics {
         if let Some(ca) = *self.ca.lock().unwrap_or_else(PoisonError::into_inner) {
             let help = "When the CA that issued the server's RPC certificate expires, as a Unix \
                         time. Absent if that is unknown";
-            let expiry = gauge(ca.expiry_unix_seconds);
+            let expiry = ConstGauge::new(ca.expiry_unix_seconds);
             registry.register("ca_expiry_timestamp_seconds", help, expiry);
             let help = "The total validity period of the server's CA";
-            registry.register("ca_lifetime_seconds", help, gauge(ca.lifetime_seconds));
+            registry.register(
+                "ca_lifetime_seconds",
+                help,
+                ConstGauge::new(ca.lifetime_seconds),
+            );
         }
         let mut text = String::new();
         // Writing to a String does not fail.
         let _ = encode(&mut text, &registry);
         text
     }
-}
-
-fn gauge(value: i64) -> Gauge {
-    let gauge = Gauge::default();
-    gauge.set(value);
-    gauge
 }

@@ -10,7 +10,7 @@ pub use running::{RunningAgent, running_agent};
 pub use waiting::{is_data_dir_in_use, waiting_data_dir};
 
 use crate::config::entrypoint::{
-    self, CONFIG_DIR, ENTRYPOINT, LOCAL_CONFIG, is_consul, is_entrypoint,
+    self, CONFIG_DIR, ENTRYPOINT, LOCAL_CONFIG, is_entrypoint, starts_agent,
 };
 use crate::config::{AgentConfig, DEFAULT_DATA_DIR, Format, absolute_path, parse_bool};
 use crate::env_var;
@@ -433,11 +433,6 @@ pub fn entrypoint_flags(env_var: &dyn Fn(&str) -> Option<String>) -> Vec<String>
         }
     }
     words
-}
-
-/// Whether two consecutive words of a command are `consul agent` or `docker-entrypoint.sh agent`.
-fn starts_agent(pair: &[OsString]) -> bool {
-    matches!(pair, [program, word] if word == "agent" && is_consul(program))
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! convene never applies these variables itself, because that could, for example, enable ACLs in
 //! the middle of a rollout. It never prints their values, which may contain secrets.
 
+use std::ffi::OsStr;
 use std::path::Path;
 
 /// The entrypoint script of Consul's image, which adds flags to the agent's command
@@ -107,8 +108,9 @@ fn tokenize(command: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-fn starts_agent(pair: &[&str]) -> bool {
-    matches!(pair, [program, "agent"] if is_consul(program))
+/// Whether two consecutive words of a command are `consul agent` or `docker-entrypoint.sh agent`.
+pub(super) fn starts_agent(pair: &[impl AsRef<OsStr>]) -> bool {
+    matches!(pair, [program, word] if word.as_ref() == "agent" && is_consul(program.as_ref()))
 }
 
 /// Whether `program` is Consul or its image's entrypoint script. Also matches renamed binaries,

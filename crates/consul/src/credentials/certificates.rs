@@ -5,7 +5,7 @@
 
 use super::{Tls, ca_files, read};
 use crate::Error;
-use convene_network::certificate::{CaValidity, ca_validity};
+use convene_network::certificate::{Validity, ca_validity};
 use convene_report::Reason;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tracing::warn;
@@ -29,7 +29,7 @@ struct CacheState {
 
 impl Tls {
     /// Reads the validity of the CA that issued `cert_file`. `None` if that is unknown.
-    pub fn read_ca_validity(&self) -> Option<CaValidity> {
+    pub fn read_ca_validity(&self) -> Option<Validity> {
         let certificates = Certificates::read(self).ok()?;
         ca_validity(&certificates.identity?, &certificates.ca_bundle)
     }

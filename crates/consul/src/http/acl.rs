@@ -87,12 +87,6 @@ impl AgentClient {
             .map(drop)
     }
 
-    /// Returns the accessor ID of `token`, or `None` if the token does not exist.
-    pub async fn accessor_id(&self, token: &Secret) -> Result<Option<String>, Error> {
-        let details = self.read_token(token).await?;
-        Ok(details.map(|details| details.accessor_id))
-    }
-
     /// Looks up `token`, and returns `None` if it does not exist.
     pub async fn read_token(&self, token: &Secret) -> Result<Option<AclToken>, Error> {
         match self

@@ -1,7 +1,7 @@
 //! The status and agent endpoints: what an agent knows about its cluster, and joining and leaving.
 
 use super::AgentClient;
-use crate::credentials::{Secret, TokenSource, load_token};
+use crate::credentials::{Secret, TokenSource};
 use crate::responses::{Leader, Peers};
 use crate::{AgentSelf, Error, Health, Member, percent_encoded};
 use reqwest::Method;
@@ -59,7 +59,7 @@ impl AgentClient {
 
     /// Whether requests currently carry a token. False while its file is missing or empty.
     pub fn has_token(&self) -> bool {
-        matches!(self.token.as_ref().map(load_token), Some(Ok(Some(_))))
+        matches!(self.current_token(), Ok(Some(_)))
     }
 
     /// Whether the leader reports that ACLs are disabled, as during a rollout that enables them.

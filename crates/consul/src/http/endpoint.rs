@@ -72,16 +72,10 @@ impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unix(path) => write!(f, "unix://{}", path.display()),
-            Self::Tcp {
-                tls: false,
-                host,
-                prefix,
-            } => write!(f, "http://{host}{prefix}"),
-            Self::Tcp {
-                tls: true,
-                host,
-                prefix,
-            } => write!(f, "https://{host}{prefix}"),
+            Self::Tcp { tls, host, prefix } => {
+                let scheme = if *tls { "https" } else { "http" };
+                write!(f, "{scheme}://{host}{prefix}")
+            }
         }
     }
 }

@@ -86,13 +86,7 @@ async fn ensure_token(api: &AgentClient, tokens: &Tokens, file_stem: &str) -> Re
     let secret = secret_name(file_stem);
     // A user-provided Secret may have no token. Skip it, because Consul would generate a random
     // token that no agent has.
-    let Some(token) = tokens
-        .agent_tokens
-        .get(file_stem)
-        .into_iter()
-        .flatten()
-        .next()
-    else {
+    let Some(Some(token)) = tokens.agent_tokens.get(file_stem) else {
         return Ok(());
     };
     let policy = format!("consul-{file_stem}");

@@ -1,6 +1,7 @@
 //! The certificate authority (CA) that issues server certificates. Certificates and keys are passed
 //! as PEM strings.
 
+use convene_network::certificate::{decode, subject_key_id};
 use pem::{EncodeConfig, LineEnding, Pem};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -16,7 +17,6 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use uuid::Uuid;
-use x509_parser::extensions::ParsedExtension;
 use x509_parser::parse_x509_certificate;
 use yasna::{ASN1Error, ASN1Result};
 
@@ -83,16 +83,11 @@ pub fn is_valid_for(
     names: &[String],
     time: SystemTime,
 ) -> bool {
-    let parse_pem = |text: &str| -> Vec<CertificateDer> {
-        CertificateDer::pem_slice_iter(text.as_bytes())
-            .flatten()
-            .collect()
-    };
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(parse_pem(ca_bundle));
+    roots.add_parsable_certificates(decode(ca_bundle.as_bytes()));
     let provider = Arc::new(convene_network::tls::provider());
     let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build();
-    let chain = parse_pem(certificate);
+    let chain = decode(certificate.as_bytes());
     let (Ok(verifier), Some((leaf, intermediates))) = (verifier, chain.split_first()) else {
         return false;
     };
@@ -113,16 +108,10 @@ impl CertificateAuthority {
         let certificate = certificate.map_err(|_| Error::Certificate)?;
         let (_, certificate) =
             parse_x509_certificate(&certificate).map_err(|_| Error::Certificate)?;
-        let key_id = certificate.iter_extensions().find_map(|extension| {
-            match extension.parsed_extension() {
-                ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0.to_vec()),
-                _ => None,
-            }
-        });
         Ok(Self {
             key: read_key(key)?,
             subject: certificate.subject().as_raw().to_vec(),
-            key_id,
+            key_id: subject_key_id(&certificate).map(Vec::from),
         })
     }
 

@@ -2,7 +2,6 @@
 
 use super::Error;
 use super::objects::{ObjectData, ObjectStore};
-use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use convene_consul::config::{AgentConfig, Format};
 use k8s_openapi::ByteString;
 use serde_json::json;
@@ -48,8 +47,8 @@ fn has_key(entries: &ObjectData) -> bool {
 /// Returns an agent config with a newly generated gossip key.
 fn generate_config() -> io::Result<String> {
     let mut key = vec![0; KEY_LENGTH];
-    let filled = SystemRandom::new().fill(&mut key);
-    filled.map_err(|_| io::Error::other("could not generate a random gossip key"))?;
+    aws_lc_rs::rand::fill(&mut key)
+        .map_err(|_| io::Error::other("could not generate a random gossip key"))?;
     // `ByteString` serializes as base64, which is what Consul expects.
     Ok(json!({"encrypt": ByteString(key)}).to_string())
 }

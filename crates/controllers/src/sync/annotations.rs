@@ -5,7 +5,7 @@
 
 use convene_consul::{Health, Service};
 use convene_kubernetes::pod::{
-    addresses, annotation, container_statuses, has_condition, is_terminating,
+    addresses, annotation, container_statuses, has_condition, is_terminating, phase,
 };
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use kube::ResourceExt;
@@ -100,11 +100,7 @@ pub fn parse_services(pod: &Pod) -> PodServices {
         annotation_prefix,
         service_id_prefix,
     };
-    let phase = pod
-        .status
-        .as_ref()
-        .and_then(|status| status.phase.as_deref());
-    if phase != Some("Running") {
+    if phase(pod) != Some("Running") {
         return parsed;
     }
     let Some(address) = addresses(pod).first().copied() else {

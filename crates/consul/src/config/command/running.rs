@@ -148,24 +148,12 @@ pub(super) fn running_agents() -> impl Iterator<Item = RunningAgent> {
 /// on one host. Returns `None` if there is no match, or more than one.
 pub fn running_agent(data_dir: Option<&Path>) -> Option<(PathBuf, AgentCommand)> {
     let wanted_dir = data_dir.and_then(|wanted_dir| fs::canonicalize(wanted_dir).ok());
-    let mut matching_agent: Option<(PathBuf, AgentCommand)> = None;
-    for agent in running_agents() {
-        let directory = agent.data_dir;
-        if wanted_dir
-            .as_ref()
-            .is_some_and(|wanted_dir| *wanted_dir != directory)
-        {
-            continue;
-        }
-        if matching_agent
-            .as_ref()
-            .is_some_and(|(other, _)| *other != directory)
-        {
-            return None;
-        }
-        matching_agent = Some((directory, agent.command));
-    }
-    matching_agent
+    let mut agents: Vec<_> = running_agents()
+        .filter(|agent| wanted_dir.as_ref().is_none_or(|dir| *dir == agent.data_dir))
+        .collect();
+    let last = agents.pop()?;
+    let is_unambiguous = agents.iter().all(|other| other.data_dir == last.data_dir);
+    is_unambiguous.then_some((last.data_dir, last.command))
 }
 
 /// Whether a process runs in a PID namespace below this process's. False if that is unknown.
