@@ -7,7 +7,8 @@ TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
 HOST = $(shell rustc -vV | sed -n 's/^host: //p')
 BINARY = $(TARGET)/$(HOST)/release/convene
 # Creates the test cluster if needed, loads the images and exports the tests' environment variables.
-ON_CLUSTER = variables=$$(tests/e2e/images); eval "$$variables";
+# `$(call ON_CLUSTER,FLAG)` passes a flag to that script.
+ON_CLUSTER = variables=$$(tests/e2e/images $(1)); eval "$$variables";
 
 .PHONY: help demo test e2e e2e-core bench-cluster bench-node bench-idle bench-inject bench-backup bench-rescue chaos mutants reference lint static clean
 
@@ -26,7 +27,7 @@ test: ## run every test that this machine can run without Kubernetes, and list t
 E2E = cargo test --locked --test e2e --
 
 e2e: ## run the end-to-end tests in a kind cluster, or in the cluster that CLUSTER manages
-	$(ON_CLUSTER) tests/e2e/run
+	$(call ON_CLUSTER,--released) tests/e2e/run
 
 e2e-core: ## run only the end-to-end tests in tests/e2e/core.txt
 	$(ON_CLUSTER) tests/e2e/run tests/e2e/core.txt

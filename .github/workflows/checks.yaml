@@ -56,12 +56,14 @@ jobs:
       - run: target/debug/convene doctor || test $? = 69
       - run: target/debug/convene rescue || test $? = 69
 
-  # `make e2e` builds both images first.
+  # `make e2e` builds the images first.
   e2e:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        # `make e2e` builds the commit in .ci/released-commit.
+        with: {fetch-depth: 0}
       - run: .github/rust
       - uses: Swatinem/rust-cache@6323deb102c322ba6fcbdcafc7e3dddab59af2b6 # v2.9.2
       # This kind release runs Kubernetes 1.37. The runner's preinstalled kind may be older.

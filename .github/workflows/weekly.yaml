@@ -46,6 +46,8 @@ jobs:
       CLUSTER_NODE_IMAGE: ${{ matrix.node }}
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        # `make e2e` builds the commit in .ci/released-commit.
+        with: {fetch-depth: 0}
       - run: .github/rust
       - uses: Swatinem/rust-cache@6323deb102c322ba6fcbdcafc7e3dddab59af2b6 # v2.9.2
       # This kind release runs Kubernetes 1.37 by default. The runner's preinstalled kind may be older.

@@ -22,13 +22,14 @@ fn helm(servers: &TestNamespace, arguments: &[&str]) -> Result<String, String> {
 }
 
 /// Returns the Helm values that select the test cluster's images, and what their Consul needs.
-fn images() -> String {
+/// `convene_image` names an environment variable.
+pub fn image_values(convene_image: &str) -> String {
     let image = |value: &str, variable: &str| {
         let (repository, tag) = kustomize::image_from_env(variable);
         format!("{value}.repository={repository},{value}.tag={tag}")
     };
     let mut values = vec![
-        image("conveneImage", "CONVENE_IMAGE"),
+        image("conveneImage", convene_image),
         image("image", "CONSUL_IMAGE"),
     ];
     if kustomize::closes_idle_connections() {
@@ -44,7 +45,7 @@ fn apply(
     release: &str,
     values: &str,
 ) -> Result<String, String> {
-    let images = images();
+    let images = image_values("CONVENE_IMAGE");
     let values = format!("{BACKUPS},{values}");
     helm(
         servers,
@@ -147,7 +148,7 @@ fn a_template_that_is_applied_twice_changes_nothing() {
         let apply = format!(
             "helm template consul '{DEPLOY}' --skip-tests --set-string={} \
              --set='{BACKUPS},secure={secure}' >all.yaml; kubectl apply -f all.yaml",
-            images()
+            image_values("CONVENE_IMAGE")
         );
         let generations = || {
             let objects = servers

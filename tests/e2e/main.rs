@@ -32,5 +32,6 @@ mod statefulset;
 mod strict;
 mod sync;
 mod tutorial;
+mod two_versions;
 mod volumes;
 mod wrong_answers;

@@ -1,0 +1,106 @@
+//! Rolls running servers from the released convene to today's and back, as `docs/upgrade.md`
+//! describes. Each rollout runs both versions side by side. `tests/e2e/images --released` provides
+//! the released version.
+
+use crate::helm::image_values;
+use crate::migration::parallel_manifest;
+use std::path::PathBuf;
+use support::command::{convene, repository, variable};
+use support::namespace::{SERVERS, TestNamespace, items};
+use support::whole_state::Acls;
+
+/// A version of convene, with all that a user takes from it.
+struct Version {
+    /// The environment variable that names its image.
+    image: &'static str,
+    binary: PathBuf,
+    chart: PathBuf,
+}
+
+impl Version {
+    fn released() -> Self {
+        let directory = PathBuf::from(variable("RELEASED_DIRECTORY"));
+        Self {
+            image: "RELEASED_IMAGE",
+            binary: directory.join("convene"),
+            chart: directory.join("deploy"),
+        }
+    }
+
+    fn today() -> Self {
+        Self {
+            image: "CONVENE_IMAGE",
+            binary: convene(),
+            chart: repository().join("deploy"),
+        }
+    }
+
+    /// Asserts that every server is ready with the binary from this version's image.
+    #[track_caller]
+    fn assert_runs(&self, servers: &TestNamespace) {
+        let pods = servers.pods(SERVERS);
+        let installed_images: Vec<_> = pods
+            .iter()
+            .flat_map(|pod| items(&pod["spec"]["initContainers"]))
+            .map(|container| container["image"].as_str().unwrap())
+            .collect();
+        assert_eq!(installed_images, [&variable(self.image); 3]);
+    }
+}
+
+/// Installs the released version with `deploy`, and then rolls out today's and the released one
+/// under write load.
+fn upgrade_and_roll_back(servers: &TestNamespace, acls: Acls, deploy: impl Fn(&Version)) {
+    let (released, today) = (Version::released(), Version::today());
+    deploy(&released);
+    let voters = servers.wait_for_cluster(3);
+    released.assert_runs(servers);
+    let state = servers.store_whole_state(acls);
+
+    let mut rollouts = Vec::new();
+    for version in [&today, &released] {
+        eprintln!("a rollout of {}", version.image);
+        let (writes, new_voters) = servers.disturb(3, || deploy(version));
+        version.assert_runs(servers);
+        assert_eq!(new_voters, voters);
+        // The length of write pauses is not checked. Before Consul 1.21, a rollout can include an
+        // election.
+        assert_eq!(writes.fewest_voters(), 3);
+        servers.assert_whole_state(&state);
+        rollouts.push(writes);
+        for writes in &mut rollouts {
+            writes.record_lost_keys(&servers.agents());
+            writes.assert_none_lost();
+        }
+    }
+}
+
+#[test]
+fn chart_upgrades_from_the_released_version_and_back() {
+    let servers = TestNamespace::new(&["secure"]);
+    upgrade_and_roll_back(&servers, Acls::On, |version| {
+        servers.sh(&format!(
+            "helm upgrade --install consul '{}' --set-string={}",
+            version.chart.display(),
+            image_values(version.image)
+        ));
+        servers.wait_for_rollout("deployment/consul-secure");
+    });
+}
+
+/// Each version's `inject` gets the other's output.
+#[test]
+fn injected_statefulset_upgrades_from_the_released_version_and_back() {
+    let servers = TestNamespace::new(&[]);
+    servers.allow_root();
+    servers.write_file("consul.yaml", &parallel_manifest());
+    upgrade_and_roll_back(&servers, Acls::Off, |version| {
+        servers.sh(&format!(
+            "CONVENE_IMAGE={} '{}' inject consul.yaml >consul.new
+            mv consul.new consul.yaml
+            kubectl apply -f consul.yaml",
+            variable(version.image),
+            version.binary.display()
+        ));
+    });
+}
