@@ -112,6 +112,19 @@ mod tests {
     }
 
     #[test]
+    fn reads_the_stored_archive_of_a_rescue() {
+        let file = Path::new(concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../../tests/fixtures/rescue-archive.tar"
+        ));
+        assert_eq!(content(file).unwrap(), ArchiveContent::SavedData);
+        let log = replay(file).unwrap();
+        assert!(log.snapshot > 0 && !log.is_damaged, "{log:?}");
+        // The intention was written after the snapshot.
+        assert_eq!(log.has_droppable(), Some(true), "{log:?}");
+    }
+
+    #[test]
     fn identifies_complete_archives_and_rejects_truncated_ones() {
         let saved = tar_of(&["raft/peers.info", "raft/wal/1.wal"]);
         for (bytes, expected) in [

@@ -40,10 +40,15 @@ fn save(mut server: LocalServer) -> LocalServer {
     fs::write(server.file("backup.snap"), snapshot).unwrap();
     server.put("app/only-in-the-log", "x");
     server.kill();
-    symlink(repository().join("deploy"), server.file("deploy")).unwrap();
-    symlink(consul_binary(), server.file("consul")).unwrap();
+    link_programs(&server);
     succeeds(&server, "tar cf archive.tar -C data raft");
     server
+}
+
+/// Makes the scripts and Consul available in a server's directory.
+fn link_programs(server: &LocalServer) {
+    symlink(repository().join("deploy"), server.file("deploy")).unwrap();
+    symlink(consul_binary(), server.file("consul")).unwrap();
 }
 
 /// Runs a command in the directory of `source`, with temporary agents on `ip`.
@@ -266,6 +271,27 @@ fn archive_of_either_log_store_is_converted_completely() {
             );
         }
     }
+}
+
+/// The other script is left out, because it would dial the addresses in the archive.
+#[test]
+#[ignore = "needs consul"]
+fn stored_archive_of_a_rescue_is_converted_completely() {
+    let source = LocalServer::new("source");
+    link_programs(&source);
+    let archive = repository().join("tests/fixtures/rescue-archive.tar");
+    fs::copy(archive, source.file("archive.tar")).unwrap();
+    succeeds(&source, CONVERT);
+    assert_eq!(saved_keys(&source), ["app/old", "app/only-in-the-log"]);
+    succeeds(
+        &source,
+        "deploy/recover/extract-config-entries.sh saved.snap
+        cp entries/*-service-intentions-*.json intention.json",
+    );
+    let intention = source.file("intention.json");
+    let intention: Value = serde_json::from_slice(&fs::read(intention).unwrap()).unwrap();
+    assert_eq!(intention["Name"], "db");
+    assert_eq!(intention["Sources"][0]["Action"], "deny");
 }
 
 #[test]
