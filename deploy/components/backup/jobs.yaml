@@ -108,18 +108,18 @@ spec:
               command: [sh, /scripts/upload.sh]
               workingDir: /tmp
               env:
-                - {name: RCLONE_CONFIG, value: /config/rclone/rclone.conf}
                 - {name: KEEP, value: "30"}
+                - {name: RCLONE_CONFIG, value: /config/rclone/rclone.conf}
               terminationMessagePolicy: FallbackToLogsOnError
               volumeMounts:
                 - {name: scripts, mountPath: /scripts, readOnly: true}
                 - {name: tmp, mountPath: /tmp}
                 - {name: bucket, mountPath: /config/rclone, readOnly: true}
           volumes:
+            - {name: bucket, secret: {secretName: consul-backup, optional: true}}
             - {name: scripts, configMap: {name: consul-backup-scripts}}
             - {name: tmp, emptyDir: {}}
             - {name: ca, configMap: {name: consul-ca, optional: true}}
-            - {name: bucket, secret: {secretName: consul-backup, optional: true}}
             - name: tokens
               projected:
                 sources:
@@ -265,10 +265,10 @@ spec:
                 - {name: tokens, mountPath: /tokens, readOnly: true}
                 - {name: ca, mountPath: /ca, readOnly: true}
           volumes:
+            - {name: bucket, secret: {secretName: consul-backup, optional: true}}
             - {name: scripts, configMap: {name: consul-backup-scripts}}
             - {name: tmp, emptyDir: {}}
             - {name: ca, configMap: {name: consul-ca, optional: true}}
-            - {name: bucket, secret: {secretName: consul-backup, optional: true}}
             - name: tokens
               projected:
                 sources:
@@ -416,10 +416,10 @@ spec:
                 - {name: tokens, mountPath: /tokens, readOnly: true}
                 - {name: ca, mountPath: /ca, readOnly: true}
           volumes:
+            - {name: bucket, secret: {secretName: consul-backup, optional: true}}
             - {name: scripts, configMap: {name: consul-backup-scripts}}
             - {name: tmp, emptyDir: {}}
             - {name: ca, configMap: {name: consul-ca, optional: true}}
-            - {name: bucket, secret: {secretName: consul-backup, optional: true}}
             - name: tokens
               projected:
                 sources:
