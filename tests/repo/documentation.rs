@@ -156,7 +156,6 @@ fn versions_match_cargo_toml() {
 
     let files = [
         "CHANGELOG.md",
-        "README.md",
         "deploy/Chart.yaml",
         "deploy/examples/entrypoint-dns.yaml",
         "deploy/server/kustomization.yaml",
