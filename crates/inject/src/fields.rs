@@ -3,7 +3,7 @@
 //! because they may be secret.
 
 use crate::apply::Applied;
-use crate::values::{name, strings};
+use crate::values::{strings, title};
 use convene_consul::config::command::takes_value;
 use serde_json::Value;
 
@@ -50,12 +50,6 @@ pub fn touched(before: &Value, applied: &Applied) -> TouchedFields {
         fields.removed.add(&title(object));
     }
     fields
-}
-
-/// Returns the name of an object as kubectl prints it, such as `service/consul`.
-pub fn title(object: &Value) -> String {
-    let kind = object["kind"].as_str().unwrap_or_default().to_lowercase();
-    format!("{kind}/{}", name(object))
 }
 
 impl TouchedFields {

@@ -85,7 +85,7 @@ fn transform(text: &str, image: &str, options: &Options) -> Result<Injected, Fai
         if set["kind"] != "StatefulSet" {
             continue;
         }
-        let title = fields::title(set);
+        let title = values::title(set);
         let objects = TypedObjects::read(set, &config_maps);
         let Some(servers) = Servers::find(set, &input, &objects)? else {
             if !objects.may_run_consul() {

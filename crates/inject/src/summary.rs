@@ -2,11 +2,10 @@
 //! environment variable may hold a secret.
 
 use crate::apply::Applied;
-use crate::fields::title;
 use crate::objects::failover_name;
 use crate::plan::Plan;
 use crate::read::placement::Placement;
-use crate::values::{items, name};
+use crate::values::{items, name, title};
 use convene_pod::Form;
 use serde_json::Value;
 

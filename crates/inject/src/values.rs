@@ -9,6 +9,12 @@ pub fn name(object: &Value) -> &str {
     object["metadata"]["name"].as_str().unwrap_or_default()
 }
 
+/// Returns the name of an object as kubectl prints it, such as `service/consul`.
+pub fn title(object: &Value) -> String {
+    let kind = object["kind"].as_str().unwrap_or_default().to_lowercase();
+    format!("{kind}/{}", name(object))
+}
+
 /// Returns the items of a list, or nothing if the value is not a list.
 pub fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()

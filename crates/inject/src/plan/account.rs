@@ -1,12 +1,11 @@
 //! Keeps convene's permissions from other workloads. The Role can change a server's image, and so
 //! reaches Consul's data and Secrets.
 
-use crate::fields::title;
 use crate::objects::shared_name;
 use crate::read::rbac::account_of;
 use crate::read::{Servers, may_run_servers};
 use crate::typed::ConfigMaps;
-use crate::values::{may_share_namespace, name};
+use crate::values::{may_share_namespace, name, title};
 use convene_report::{Failure, Reason};
 use serde_json::Value;
 
