@@ -3,7 +3,7 @@
 use crate::cluster::slow::SETTLE_TIME;
 use crate::cluster::{PodState, Server};
 use convene_kubernetes::pod::{
-    addresses, has_condition, is_ready, is_terminating, revision, unmet_condition,
+    addresses, has_condition, is_ready, is_terminating, phase, revision, unmet_condition,
 };
 use convene_kubernetes::zones::ZONE;
 use convene_pod::discovery::cluster_ips;
@@ -93,7 +93,7 @@ fn container_status<'a>(pod: &'a Pod, container: &str) -> Option<&'a ContainerSt
 
 /// Whether the Pod's phase is `Running`.
 pub fn is_running(pod: &Pod) -> bool {
-    pod.status.as_ref().and_then(|it| it.phase.as_deref()) == Some("Running")
+    phase(pod) == Some("Running")
 }
 
 /// Returns the most recent termination of a container in a server's Pod.
