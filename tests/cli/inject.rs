@@ -123,7 +123,7 @@ fn doctor_reaches_loopback_only_agents_through_convene() {
         .find(|object| object["kind"] == "StatefulSet")
         .unwrap();
     assert_eq!(leader_for_doctor(&set), "10.0.0.1:8300");
-    // Earlier versions declared no port.
+    // A manifest that was wired by hand may declare no port.
     set["spec"]["template"]["spec"]["containers"][0]["ports"] = json!([]);
     assert_eq!(leader_for_doctor(&set), "10.0.0.1:8300");
 }
