@@ -57,7 +57,7 @@ ingress:
   enabled: false
   className: ""
   hostname: ""
-  tls: false
+  tls: null
   annotations: {}
 external:
   enabled: false
@@ -89,5 +89,6 @@ client:
   updateStrategy: {}
 sync:
   enabled: false
+  namespaces: []
   resources: {}
 components: []
