@@ -189,21 +189,20 @@ pub struct RunArgs {
     pub auto_repair: bool,
     /// Whether a server refuses reads until its log is applied
     ///
-    /// Client agents then retry them on another server instead of getting wrong answers. The
-    /// refusal lasts for at most 30 s.
+    /// Client agents then retry them on another server instead of getting wrong answers. The default
+    /// is true in Kubernetes, unless a script in the Pod reads a key and then writes it, and false
+    /// elsewhere.
     #[arg(
         long,
         env = "CONVENE_REFUSE_READS_UNTIL_READY",
         value_name = "BOOL",
-        default_value = "true",
         default_missing_value = "true",
         num_args = 0..=1,
         require_equals = true,
-        action = ArgAction::Set,
         value_parser = values::boolean,
         help_heading = "Supervision"
     )]
-    pub refuse_reads_until_ready: bool,
+    pub refuse_reads_until_ready: Option<bool>,
     /// The agent's command
     ///
     /// For example: consul agent -server -data-dir=/consul/data

@@ -4,7 +4,7 @@
 //! | step | module |
 //! |---|---|
 //! | decide whether to bootstrap, join or wait, and render the agent's config | [`start`] |
-//! | run the agent as a child process, and serve probes | [`run`] |
+//! | run the agent as a child process, and serve probes | [`run`], [`process`] |
 //! | monitor the agent's health, and auto-repair it as a last resort | [`monitor`] |
 //! | shut the agent down without losing quorum | [`stop`] |
 //!
@@ -30,6 +30,7 @@ pub mod monitor;
 pub mod observe;
 pub mod own_pod;
 pub mod peers;
+pub mod process;
 pub mod rejoin;
 pub mod wiring;
 pub mod worker;

@@ -41,9 +41,13 @@ pub const RENDERED_CONFIG: &str = command::RENDERED_CONFIG;
 /// restarted server](../limits.md#wrong-answers-from-a-restarted-server). With ACLs, it also has a
 /// temporary `agent_recovery` token, and only the agent's user can read it.
 pub const READ_LIMIT: &str = "convene/read-limit/limit.json";
-/// The tokens that were set through the agent's API. Unless you have turned on
-/// `acl.enable_token_persistence`, convene deletes this file whenever it sets the read limit.
+/// The tokens that were set through the agent's API. If only [the read
+/// limit](servers.md#the-read-limit) has turned on `acl.enable_token_persistence`, convene deletes
+/// this file.
 pub const ACL_TOKENS: &str = "acl-tokens.json";
+/// Records that the agent persists its tokens only because of the read limit, so that the next start
+/// deletes `acl-tokens.json`.
+pub const FORCED_PERSISTENCE: &str = "convene/forced-token-persistence";
 /// The state that convene persists across restarts.
 pub const STATE: &str = convene_rules::volume::STATE;
 /// A damaged state file that convene has replaced: see [a damaged state

@@ -7,7 +7,7 @@
 //! `convene run` also re-executes this binary under another name. That child process execs the
 //! agent here, before any flags are parsed (see `Process::start`).
 
-use crate::lifecycle::run::process::{AGENT_ARGV0, Launch, PREPARED_ENV_VAR, become_agent, exec};
+use crate::lifecycle::process::{AGENT_ARGV0, Launch, PREPARED_ENV_VAR, become_agent, exec};
 use convene_consul::config::command::AgentCommand;
 use convene_consul::config::entrypoint::ENTRYPOINT;
 use convene_consul::env_var;

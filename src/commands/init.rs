@@ -6,9 +6,9 @@ use crate::cli::InitArgs;
 use crate::lifecycle::cluster::pending_recovery::archive_log_if_at_risk;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::kubernetes::KubeApi;
-use crate::lifecycle::run::process::SignalReceiver;
+use crate::lifecycle::process::SignalReceiver;
 use crate::lifecycle::run::{stand_in, unless_terminated};
-use crate::lifecycle::start::{EarlyReads, prepare};
+use crate::lifecycle::start::prepare;
 use crate::settings::{Config, Environment, Resolved, Role, data_dir_of};
 use convene_consul::config::command::{AgentCommand, RENDERED_CONFIG};
 use convene_pod::{Agent, agent_container, checks};
@@ -73,7 +73,7 @@ pub(super) async fn init(args: InitArgs) -> Result<ExitCode, Failure> {
         if let Some(agent) = &agent {
             check_agent_container(&context, agent).await;
         }
-        let prepared = prepare(&context, EarlyReads::Answered).await?;
+        let prepared = prepare(&context, None).await?;
         stand_in::log_start_without_stand_in(&context.config);
         if prepared.config.is_written {
             info!(

@@ -7,20 +7,20 @@ use crate::lifecycle::context::Context;
 use crate::lifecycle::kubernetes::KubeApi;
 use crate::lifecycle::monitor::queries::AgentObserver;
 use crate::lifecycle::observe::disk::DiskWatcher;
+use crate::lifecycle::process::{Launch, SignalReceiver, check_executable, exec};
 use crate::lifecycle::run::probes::Probes;
-use crate::lifecycle::run::process::{Launch, SignalReceiver, check_executable, exec};
 use crate::lifecycle::run::{
-    Preparation, RunOptions, prepare_start, read_limit, run as run_agent, run_unprepared, stand_in,
+    Preparation, RunOptions, prepare_start, run as run_agent, run_unprepared, stand_in,
     unless_terminated,
 };
-use crate::lifecycle::start::EarlyReads;
+use crate::lifecycle::start::read_limit::LimitOptions;
 use crate::lifecycle::worker::VolumeWorker;
 use crate::settings::args::StartArgs;
 use crate::settings::{Config, Environment, Resolved, Role, StartedAgent, data_dir_of};
 use convene_consul::config::DEFAULT_DATA_DIR;
 use convene_consul::config::command::AgentCommand;
 use convene_kubernetes::events::{EventType, Events};
-use convene_pod::read_limit::Obstacle;
+use convene_pod::Form;
 use convene_pod::values::ProbePort;
 use convene_report::metrics::METRICS;
 use convene_report::{Failure, Reason};
@@ -49,12 +49,13 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
         Err(code) => return Ok(code),
     };
     if args.exec {
-        let config = &worker.context().config;
-        stand_in::log_start_without_stand_in(config);
-        if args.refuse_reads_until_ready && config.is_server() {
-            read_limit::warn_skipped(Obstacle::NotSupervised);
-        }
-        return match prepare_start(&mut signals, &worker, &command, EarlyReads::Answered).await? {
+        stand_in::log_start_without_stand_in(&worker.context().config);
+        let options = LimitOptions {
+            setting: args.refuse_reads_until_ready,
+            form: Form::Exec,
+            command: command.clone(),
+        };
+        return match prepare_start(&mut signals, &worker, options).await? {
             Preparation::Done(prepared) | Preparation::Recovered(prepared) => Err(exec(
                 &command.words_with_final_argument(&prepared.config.argument),
                 Launch::Prepared,

@@ -3,7 +3,7 @@
 //! if a Secret or ConfigMap needs manual intervention.
 
 use crate::cli::secrets::SecretsArgs;
-use crate::lifecycle::run::process::SignalReceiver;
+use crate::lifecycle::process::SignalReceiver;
 use crate::lifecycle::run::unless_terminated;
 use convene_consul::env_var;
 use convene_consul::http::Endpoint;

@@ -2,7 +2,7 @@
 //! `--namespaces` or if its own Pod is not found, and 69 if it has no access to the Kubernetes API.
 
 use crate::cli::SyncArgs;
-use crate::lifecycle::run::process::SignalReceiver;
+use crate::lifecycle::process::SignalReceiver;
 use crate::lifecycle::run::unless_terminated;
 use crate::settings::{Environment, Resolved, StartedAgent};
 use crate::volume::DataDir;

@@ -48,6 +48,9 @@ pub struct Context<Volume: ?Sized = DataDir> {
     pub events: Events,
     /// What currently blocks the agent's start. Set during startup, and reported by the probes.
     pub start_blocker: watch::Sender<Option<Failure>>,
+    /// Set just before convene tells the agent to leave or to stop. A further signal would abort a
+    /// leave, so the read limit is then no longer lifted.
+    pub is_agent_stopping: AtomicBool,
     /// The PVC that holds the agent's data. `None` for any other volume, such as an emptyDir, whose
     /// data is meant to be deleted with the Pod.
     pvc: OnceCell<Option<OwnerReference>>,
@@ -143,6 +146,7 @@ impl<Volume> Context<Volume> {
             consul,
             events,
             start_blocker: watch::Sender::new(None),
+            is_agent_stopping: AtomicBool::new(false),
             pvc: OnceCell::new(),
             has_stable_address: AtomicBool::new(false),
             log_limit: Mutex::default(),

@@ -7,16 +7,17 @@
 //! |---|---|---|
 //! | observations | [`super::observe`] | query the agent, the disk, the peers and Kubernetes |
 //! | state and rules | [`convene_rules::monitor`] | remember the results, and decide which queries and actions are due |
-//! | actions | [`queries`], `tasks`, `search`, `step_down`, [`disk_status`], [`read_limit`] | run them and record the results |
+//! | actions | [`queries`], `tasks`, `search`, `step_down`, [`disk_status`], `read_limit`, `tokens` | run them and record the results |
 //!
 //! The HTTP probes and `convene check` read the same state through [`AgentObserver`].
 
 pub mod disk_status;
 pub mod queries;
-pub mod read_limit;
+mod read_limit;
 mod search;
 mod step_down;
 mod tasks;
+mod tokens;
 
 use crate::lifecycle::context::DisklessContext;
 use crate::lifecycle::worker::VolumeWorker;
@@ -26,10 +27,13 @@ use convene_report::{Failure, Reason};
 use convene_rules::explain;
 use convene_rules::monitor as rules;
 use convene_rules::monitor::restart_cause::RestartCause;
+use convene_rules::monitor::schedule::Task;
 use convene_rules::monitor::state::MonitorState;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use queries::AgentObserver;
+use std::convert::Infallible;
+use std::future::pending;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 use tokio::time::sleep;
@@ -94,6 +98,26 @@ impl Monitor {
                 () = sleep(TICK) => {}
             }
         }
+    }
+
+    /// Runs only the tasks that lift the read limit, because a shutdown can take minutes.
+    pub async fn run_during_shutdown(&self) -> Infallible {
+        if !self.state().read_limit.is_lifting() {
+            // The signal may have cancelled this task before its request.
+            self.state().expedite(Task::LiftReadLimit);
+        }
+        let mut running_tasks = FuturesUnordered::new();
+        while self.state().read_limit.is_active() {
+            let tasks = rules::read_limit::shutdown_tasks(&self.state());
+            for task in tasks {
+                running_tasks.push(self.observer.track(task, self.perform(task)));
+            }
+            tokio::select! {
+                Some(()) = running_tasks.next() => {}
+                () = sleep(TICK) => {}
+            }
+        }
+        pending().await
     }
 
     pub fn state(&self) -> MutexGuard<'_, MonitorState> {

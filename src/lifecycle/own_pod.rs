@@ -6,7 +6,7 @@
 use crate::lifecycle::kubernetes::{KubeApi, if_allowed};
 use convene_kubernetes::Error;
 use convene_kubernetes::pod::{REACHABLE, is_terminating};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
 use serde_json::json;
@@ -23,6 +23,8 @@ pub struct OwnPod {
     name: String,
     /// The UID that the first successful read returned. `None` inside if the Pod was already gone.
     uid: OnceLock<Option<String>>,
+    /// The spec that the first successful read returned.
+    spec: OnceLock<Option<PodSpec>>,
     /// Whether the label needs no attention, as far as this process has seen.
     is_label_settled: AtomicBool,
 }
@@ -41,6 +43,7 @@ impl OwnPod {
             kube,
             name: name.to_owned(),
             uid: OnceLock::new(),
+            spec: OnceLock::new(),
             is_label_settled: AtomicBool::new(false),
         }
     }
@@ -55,11 +58,17 @@ impl OwnPod {
         if pod.uid() != *own_uid {
             return Ok(PodStatus::Replaced);
         }
+        self.spec.get_or_init(|| pod.spec.clone());
         // Ignore a missing label, which stays missing if convene may not set it.
         if pod.labels().contains_key(REACHABLE) && needs_label(&pod) {
             self.is_label_settled.store(false, Relaxed);
         }
         Ok(PodStatus::Present(pod.into()))
+    }
+
+    /// Returns the Pod's spec, if an earlier read has succeeded.
+    pub fn spec(&self) -> Option<&PodSpec> {
+        self.spec.get()?.as_ref()
     }
 
     /// Adds this Pod to its Service when the agent starts, or after a read has found it outside.

@@ -15,10 +15,13 @@
 //! 8. `delete_one_shot_files` deletes the `START_NOW` file, with which the operator forces a start,
 //!    and Consul's `server_metadata.json`. The record of another cluster is deleted too.
 //! 9. `render` writes the agent's config, with the backend that `log_store` selects.
+//! 10. [`read_limit`] removes what the previous limit has left behind, and sets a new one.
 //!
-//! The steps are idempotent: a second run with the same inputs writes the same files.
+//! The steps are idempotent: a second run with the same inputs writes the same files, apart from the
+//! limit's temporary token.
 
 mod advertise;
+mod agent_user;
 mod commit;
 mod facts;
 mod log_store;
@@ -28,6 +31,7 @@ mod old_address;
 mod other_cluster;
 mod overrides;
 mod progress;
+pub mod read_limit;
 mod render;
 mod snapshot;
 mod state_file;
@@ -41,7 +45,7 @@ use crate::lifecycle::observe::promotion;
 use crate::lifecycle::peers::find_for_client;
 use crate::lifecycle::{gossip, wiring};
 use crate::settings::{Config, Container};
-use crate::volume::{OTHER_CLUSTER, READ_LIMIT, START_NOW};
+use crate::volume::{OTHER_CLUSTER, START_NOW};
 use advertise::Advertised;
 use commit::{record_client_start, record_start};
 use convene_consul::rpc::diagnose_certificate;
@@ -51,7 +55,6 @@ use convene_rules::cluster::marker::MarkerStatus;
 use convene_rules::cluster::pending_recovery::cancellation_reason;
 use convene_rules::explain;
 use convene_rules::start::promotion::joins_as_non_voter;
-use convene_rules::start::read_limit::{election_blocker, may_have_log_to_apply};
 use convene_rules::start::{
     Decision, Rule, StartFacts, StartPlan, decide, destructive_repair, should_suggest_start_now,
     start_now, supplies_forced_vote,
@@ -60,6 +63,7 @@ use facts::observe;
 use nix::sys::signal::Signal;
 use other_cluster::ClusterComparison;
 use progress::{LastResorts, WaitReporter};
+use read_limit::{LimitOptions, WrittenLimit};
 use render::{RenderedConfig, write_config};
 use std::fs::{self, File};
 use tokio::time::Instant;
@@ -74,22 +78,15 @@ const UNWRITABLE_VOLUME_FIX: &str =
 #[derive(Debug)]
 pub struct Prepared {
     pub config: RenderedConfig,
-    /// Whether this is a server that may have to apply a log before its answers are right.
-    pub may_have_log_to_apply: bool,
+    /// `None` if the agent needs no read limit, or cannot have one.
+    pub read_limit: Option<WrittenLimit>,
     /// The data directory lock, held until the agent has exited.
     pub _lock: Option<File>,
 }
 
-/// What a server will do with reads before it has applied its log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum EarlyReads {
-    Answered,
-    Refused,
-}
-
 /// Waits until the agent can start safely, and renders its config. Fails if manual intervention is
-/// needed.
-pub async fn prepare(context: &Context, early_reads: EarlyReads) -> Result<Prepared, Failure> {
+/// needed. `convene init` passes no `limit`, because it does not launch the agent.
+pub async fn prepare(context: &Context, limit: Option<&LimitOptions>) -> Result<Prepared, Failure> {
     if context.config.is_client() {
         return prepare_client(context).await;
     }
@@ -100,7 +97,7 @@ pub async fn prepare(context: &Context, early_reads: EarlyReads) -> Result<Prepa
     // that this server is starting and whether it has data.
     let greeting = advertise::greet(&context.config, context.data.has_raft_log()?);
     tokio::select! {
-        prepared = prepare_server(context, lock, early_reads) => prepared,
+        prepared = prepare_server(context, lock, limit) => prepared,
         never = greeting => match never {},
     }
 }
@@ -127,7 +124,7 @@ async fn lock_data_dir(context: &Context) -> Result<Option<File>, Failure> {
 async fn prepare_server(
     context: &Context,
     lock: Option<File>,
-    early_reads: EarlyReads,
+    limit: Option<&LimitOptions>,
 ) -> Result<Prepared, Failure> {
     context.add_to_service().await;
     if let Some(tls) = &context.consul.rpc_tls
@@ -139,7 +136,7 @@ async fn prepare_server(
     gossip::warn_if_keyring_lacks_configured_key(context);
     warn_if_shutdown_is_bypassed(&context.config);
     let address = wait_for_address(context).await?;
-    let (start, facts) = wait_for_start(context, &address, early_reads).await?;
+    let (start, facts) = wait_for_start(context, &address).await?;
     snapshot::remove_conflicting(context).await;
     node_id::warn_if_lost_or_overridden(&facts, start);
     // Skip the check if it cannot find anything, or if an API outage would delay the start.
@@ -172,11 +169,15 @@ async fn prepare_server(
     node_id::delete_unused_file(context)?;
     delete_one_shot_files(context)?;
     delete_file(context, OTHER_CLUSTER)?;
-    // A killed agent leaves its read limit behind. No agent loads that file unless it is set again.
-    let _ = context.data.delete_file(READ_LIMIT);
+    let config = write_config(context, start, &address, &facts.discovery).await?;
+    read_limit::remove_leftovers(context);
+    let read_limit = match limit {
+        Some(options) => read_limit::set(context, options, &facts, start).await,
+        None => None,
+    };
     Ok(Prepared {
-        config: write_config(context, start, &address, &facts.discovery).await?,
-        may_have_log_to_apply: may_have_log_to_apply(start, context.config.has_unresolved_joins()),
+        config,
+        read_limit,
         _lock: lock,
     })
 }
@@ -185,7 +186,6 @@ async fn prepare_server(
 async fn wait_for_start<'a>(
     context: &'a Context,
     address: &Advertised,
-    early_reads: EarlyReads,
 ) -> Result<(StartPlan, StartFacts<'a>), Failure> {
     let (mut progress, start_time) = (WaitReporter::new(context), Instant::now());
     let recovery_crash_blocker = pending_recovery::recovery_crash_blocker(context).await;
@@ -218,12 +218,6 @@ async fn wait_for_start<'a>(
             continue;
         }
         let mut decision = decide_start(context, &facts).await?;
-        if let Decision::Start(start) = decision
-            && early_reads == EarlyReads::Refused
-            && let Some(blocker) = election_blocker(&facts, start)
-        {
-            decision = Decision::Wait(blocker);
-        }
         if let Decision::Start(start) = decision {
             missing_log::replace_if_kept(context, start, &mut facts).await?;
             decision = record_start(context, start, &facts, address).await?;
@@ -407,7 +401,7 @@ async fn prepare_client(context: &Context) -> Result<Prepared, Failure> {
     delete_one_shot_files(context)?;
     Ok(Prepared {
         config: write_config(context, Rule::Client.start(), &address, &discovery).await?,
-        may_have_log_to_apply: false,
+        read_limit: None,
         _lock: lock,
     })
 }

@@ -5,7 +5,7 @@
 //! cancelled.
 
 use crate::lifecycle::context::Context;
-use crate::lifecycle::run::process::STAND_IN_ENV_VAR;
+use crate::lifecycle::process::STAND_IN_ENV_VAR;
 use crate::volume::RecoverySpace;
 use convene_consul as consul;
 use convene_consul::config::command::RunningAgent;

@@ -2,9 +2,9 @@
 
 use clap::Args;
 use convene_consul::config::source::Source;
+use convene_pod::Leave;
 use convene_pod::values;
 use convene_rules::start::AdoptVolume;
-use convene_rules::stop::cause::Leave;
 use std::net::{AddrParseError, IpAddr, SocketAddr};
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Files that only the agent may read.
 
 use super::{DataDir, Error};
-use nix::unistd::Uid;
+use nix::unistd::{Uid, geteuid};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 
@@ -11,6 +11,10 @@ impl DataDir {
         self.create_parent(name)?;
         self.replace(name, text.as_bytes(), |file, _| {
             file.set_permissions(Permissions::from_mode(0o600))?;
+            // Some volumes, such as an EFS access point, refuse every `chown`.
+            if user == geteuid() {
+                return Ok(());
+            }
             fchown(file, Some(user.as_raw()), None)
         })
     }

@@ -335,6 +335,35 @@ fn log_position_is_read_from_a_server_that_refuses_reads() {
     assert!(later_calls.any(|call| call == "Status.RaftStats"));
 }
 
+/// The servers have swapped their IPs, so the survivor lists its own node ID under the lost server's
+/// name. Only its catalog could correct that.
+#[test]
+fn empty_server_inherits_no_node_id_from_a_survivor_that_refuses_reads() {
+    let [survivor, mut lost] = ["survivor", "lost"].map(LocalServer::new);
+    let addresses = [&lost, &survivor].map(|server| format!("{}:8300", server.ip));
+    let voters = [0, 1].map(|number| {
+        json!({
+            "ID": format!("00000000-0000-0000-0000-00000000000{number}"),
+            "Node": (["lost", "survivor"][number]),
+            "Address": addresses[number], "Voter": true, "Leader": false,
+        })
+    });
+    let responses = json!({
+        "/v1/status/leader": "",
+        "/v1/status/peers": addresses,
+        "/v1/catalog/datacenters": support::rpc::RATE_LIMITED,
+        "Catalog.ServiceNodes": support::rpc::RATE_LIMITED,
+        "Status.RaftStats": {"LastContact": "5s", "LastTerm": 2, "LastIndex": 30},
+        "Operator.RaftGetConfiguration": {"Servers": voters},
+    });
+    serve_peer(survivor.ip, responses);
+    let source = format!("--discover=static:{}", survivor.ip);
+    let command = agent(&lost);
+    assert_eq!(init(&mut lost, &["--expect=2", &source], &command), 0);
+    assert!(lost.log().iter().any(|line| line["rule"] == "Vote"));
+    assert!(!lost.data.join("node-id").exists());
+}
+
 #[test]
 fn nameservers_are_queried_in_order() {
     let peer = LocalServer::new("a");

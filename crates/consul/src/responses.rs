@@ -5,6 +5,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::{AddrParseError, IpAddr, SocketAddr};
 
+/// The name that Consul reports for a Raft peer that gossip does not list.
+const UNKNOWN_NAME: &str = "(unknown)";
+
 /// The term and index of the last entry in a Raft log. The log with the greater pair is more up to
 /// date.
 pub type LogPosition = (u64, u64);
@@ -204,7 +207,11 @@ impl RaftServer {
 
     /// Whether Consul cannot resolve the server's name, because it is not a gossip member.
     pub fn is_nameless(&self) -> bool {
-        self.node == "(unknown)"
+        self.node == UNKNOWN_NAME
+    }
+
+    pub fn forget_name(&mut self) {
+        UNKNOWN_NAME.clone_into(&mut self.node);
     }
 }
 

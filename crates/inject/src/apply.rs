@@ -17,6 +17,7 @@ use crate::values::{
 };
 use convene_kubernetes::pod::REACHABLE;
 use convene_pod::Image;
+use convene_pod::read_limit::READ_LIMIT_VAR;
 use serde_json::{Value, json};
 use zones::spread_across_zones;
 
@@ -164,6 +165,10 @@ fn patch_pod(plan: &Plan, pod: &mut Value) {
         "env",
         json!({"name": GRACE_PERIOD_VAR, "value": grace_period}),
     );
+    if plan.disables_read_limit {
+        let variable = json!({"name": READ_LIMIT_VAR, "value": "false"});
+        upsert(container, "env", variable);
+    }
     if plan.needs_pod_name {
         let pod_name = json!({
             "name": "POD_NAME",

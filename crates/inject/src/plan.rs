@@ -50,7 +50,7 @@ pub struct Plan {
     pub token: Option<Token>,
     /// The port of convene's HTTP probes. `None` for exec probes.
     pub probe_port: Option<u16>,
-    /// See [`Servers::keeps_hook`].
+    /// See [`convene_pod::Agent::keeps_hook`].
     pub keeps_hook: bool,
     /// Whether the containers need `POD_NAME`. With `hostNetwork`, the hostname is the node's.
     pub needs_pod_name: bool,
@@ -59,8 +59,10 @@ pub struct Plan {
     pub account: String,
     /// Whether the Pods lose the token of the ServiceAccount `default`.
     pub loses_default_token: bool,
-    /// Whether the user has chosen `--pod-services=false`, now or in an earlier run.
+    /// Whether later runs must add no per-Pod Services either.
     pub declines_services: bool,
+    /// Whether to turn the read limit off, because a seed script rules it out.
+    pub disables_read_limit: bool,
     /// The headless Service for which a start script may wait.
     pub awaited_service: Option<String>,
     /// The user's Service whose ClusterIP the agent advertises.
@@ -118,6 +120,8 @@ impl Plan {
         steps.extend(failover.step(servers));
         let mut notes = Vec::from_iter(no_services.as_ref().map(NoServices::note));
         notes.extend(failover.note(servers));
+        let seed_container = read_limit::container_to_protect(agent, form);
+        notes.extend(seed_container.map(read_limit::disabled_note));
         Ok(Self {
             container_index: servers.container_index,
             form,
@@ -125,12 +129,13 @@ impl Plan {
             init_container,
             token,
             probe_port: probe_port(agent, form),
-            keeps_hook: servers.keeps_hook(form),
+            keeps_hook: agent.keeps_hook(form),
             needs_pod_name: servers.uses_host_network(),
             grace_period_s: grace_period(servers),
             selector: servers.selector(),
             loses_default_token: loses_default_token(servers),
-            declines_services: no_services == Some(NoServices::Declined),
+            declines_services: no_services.is_some_and(|it| it.must_be_recorded()),
+            disables_read_limit: seed_container.is_some(),
             awaited_service: service.filter(|name| may_wait_for_dns(agent, name)),
             advertised_service: advertised_service(servers).map(|it| name(it).to_owned()),
             has_fixed_address: fixed_address(agent).is_some(),

@@ -15,7 +15,7 @@ use convene_pod::budget::selects_pod;
 use convene_pod::discovery::{pod_labels, selects};
 use convene_pod::signals::ignores_sigterm;
 use convene_pod::volumes::{claim_template_names, mounts};
-use convene_pod::{Agent, Form, running_containers};
+use convene_pod::{Agent, running_containers};
 use convene_report::{Failure, Reason};
 use k8s_openapi::api::core::v1::ConfigMap;
 use placement::Placement;
@@ -234,12 +234,6 @@ impl<'a> Servers<'a> {
 
     pub fn generates_init_container(&self) -> bool {
         self.set["metadata"]["annotations"][INIT_CONTAINER] == "true"
-    }
-
-    /// Whether the preStop hook stays in this `form`, because it calls `convene leave` or runs a
-    /// script that may.
-    pub fn keeps_hook(&self, form: Form) -> bool {
-        form.exits_before_agent() && self.agent.pre_stop().may_call_leave()
     }
 
     /// Returns `terminationGracePeriodSeconds`.

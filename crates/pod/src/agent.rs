@@ -72,7 +72,7 @@ pub struct Agent<'a> {
     /// variables and templates, without their comments. Empty if `has_all_config`.
     pub possible_sources: Vec<String>,
     pub(crate) environment: Environment,
-    config_maps: &'a [ConfigMap],
+    pub(crate) config_maps: &'a [ConfigMap],
 }
 
 impl<'a> Agent<'a> {

@@ -123,29 +123,6 @@ impl CommandLine {
             .collect()
     }
 
-    /// Whether a program other than the entrypoint of Consul's image stands between convene and the
-    /// agent, or would if `convene run` were put in front of the command.
-    pub(crate) fn has_agent_wrapper(&self) -> bool {
-        self.commands().any(|command| {
-            let Some((Some(program), _)) = command.call("agent") else {
-                return false;
-            };
-            let mut programs = Vec::from_iter(
-                (command.words.iter().skip(command.program_index()))
-                    .take_while(|word| *word != "agent")
-                    .filter(|word| !is_entrypoint(word)),
-            );
-            if command.convene_path("run").is_some() {
-                let separator = programs.iter().rposition(|word| *word == "--");
-                programs.drain(..separator.map_or(0, |index| index + 1));
-            }
-            is_consul(program)
-                && programs
-                    .iter()
-                    .any(|it| *it != program || it.ends_with(".sh"))
-        })
-    }
-
     /// Whether the command starts an agent and names its program, as `consul agent` does.
     pub fn names_consul_agent(&self) -> bool {
         self.agent_calls()

@@ -14,8 +14,10 @@ pub mod discovery;
 mod environment;
 mod files;
 mod image;
+mod leave;
 pub mod probes;
 pub mod read_limit;
+pub mod scripts;
 pub mod shell;
 pub mod signals;
 mod stateful_set;
@@ -29,6 +31,7 @@ pub use agent::{
 pub use command::{CommandLine, arguments, is_wrapped_in_convene, joined_command};
 pub use data::{DataVolumes, MountedVolume, data_container, pvc_for_directory};
 pub use image::Image;
+pub use leave::Leave;
 pub use probes::ProbeKind;
 pub use stateful_set::{is_hashicorps_chart, starts_in_parallel};
 

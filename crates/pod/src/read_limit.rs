@@ -2,6 +2,8 @@
 //! applied its log. `convene run` inspects its own process, and the tools a manifest.
 
 use crate::agent::{Agent, Form, Setting};
+use crate::leave::Leave;
+use crate::scripts::container_with_seed_script;
 use convene_consul::config::AgentConfig;
 use convene_kubernetes::pod::LEAVE;
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
@@ -15,11 +17,13 @@ pub const READ_LIMIT_VAR: &str = "CONVENE_REFUSE_READS_UNTIL_READY";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Obstacle {
     NotSupervised,
-    Wrapper,
+    /// See [`seed_container`].
+    SeedScript,
     EventWatch,
     RequestLimits,
     NoApi,
     /// Only `convene run` detects this obstacle and the following ones.
+    Wrapper,
     Version,
     Certificate,
     NoReload,
@@ -31,8 +35,8 @@ impl Obstacle {
     pub fn in_manifest(agent: &Agent, form: Form) -> Option<Self> {
         if form != Form::Run {
             Some(Self::NotSupervised)
-        } else if agent.command.has_agent_wrapper() {
-            Some(Self::Wrapper)
+        } else if seed_container(agent, form).is_some() {
+            Some(Self::SeedScript)
         } else {
             // A file that the manifest does not show may enable the other port.
             Self::in_config(&agent.config, &agent.overrides)
@@ -54,11 +58,15 @@ impl Obstacle {
     pub fn cause(self) -> &'static str {
         match self {
             Self::NotSupervised => "convene does not run alongside the agent",
-            Self::Wrapper => "a wrapper starts the agent, and may add settings of its own",
+            Self::SeedScript => {
+                "a script in the Pod reads a KV entry and then writes it, so a refused read would \
+                 make it overwrite the value"
+            }
             Self::EventWatch => "a config reload would run the handler of an event watch again",
             Self::RequestLimits => "an -hcl flag sets limits.request_limits",
             Self::NoApi => "the agent has no HTTP API, which reports how much it has applied",
-            Self::Version => "`consul version` does not report 1.15 or later",
+            Self::Wrapper => "the agent's program is a script, and not Consul's binary",
+            Self::Version => "Consul is older than 1.15",
             Self::Certificate => "convene cannot use the certificate to query the leader",
             Self::NoReload => "convene may neither signal the agent nor request a config reload",
         }
@@ -67,18 +75,32 @@ impl Obstacle {
     pub fn way_out(self) -> &'static str {
         match self {
             Self::NotSupervised => "use convene run as the entrypoint, without --exec",
-            Self::Wrapper => "start Consul directly, or through the entrypoint of its image",
+            Self::SeedScript => {
+                "let that script write with `-cas -modify-index=0`, or first wait with `until \
+                 consul catalog datacenters; do sleep 1; done`, and don't set \
+                 CONVENE_REFUSE_READS_UNTIL_READY to false"
+            }
             Self::EventWatch => "move that watch to a client agent",
             Self::RequestLimits => "move that setting to a config file",
             Self::NoApi => "enable ports.http or ports.https",
-            Self::Version => "upgrade Consul, or make the command accept `version` for `agent`",
+            Self::Wrapper => "pass Consul's binary to the script, as in `SCRIPT consul agent`",
+            Self::Version => "upgrade Consul",
             Self::Certificate => "follow the advice of CertificateUnusable",
             Self::NoReload => "give the container the capability KILL, or run it as Consul's user",
         }
     }
 }
 
-/// Whether the user has turned the read limit off.
+/// Returns the name of a container whose [seed script](crate::scripts::container_with_seed_script)
+/// rules the limit out. `None` if the user has explicitly turned the limit on.
+pub fn seed_container<'a>(agent: &Agent<'a>, form: Form) -> Option<&'a str> {
+    if form != Form::Run || agent.convene().refuse_reads_until_ready == Setting::Is(true) {
+        return None;
+    }
+    container_with_seed_script(agent, form)
+}
+
+/// Whether the manifest turns the read limit off.
 pub fn is_declined(agent: &Agent) -> bool {
     agent.convene().refuse_reads_until_ready == Setting::Is(false)
 }
@@ -91,10 +113,10 @@ pub fn is_declined(agent: &Agent) -> bool {
 pub fn keeps_vote(agent: &Agent, stateful_set: &StatefulSetSpec, advertises_service: bool) -> bool {
     let metadata = stateful_set.template.metadata.as_ref();
     let annotation = metadata.and_then(|it| it.annotations.as_ref()?.get(LEAVE));
-    let leave = annotation.cloned().or(agent.convene().leave);
-    match leave.map(|value| value.trim().to_lowercase()).as_deref() {
-        Some("always") => false,
-        Some("never") => true,
-        _ => advertises_service,
+    let leave_override = annotation.and_then(|text| Leave::of_annotation(text).ok()?);
+    match leave_override.or(agent.convene().leave.get()) {
+        Some(Leave::Always) => false,
+        Some(Leave::Never) => true,
+        Some(Leave::Auto) | None => advertises_service,
     }
 }

@@ -223,10 +223,6 @@ reasons! {
     /// Another process is using the data directory. To do: Wait. After a forced deletion, the old
     /// Pod keeps running until its grace period expires.
     VolumeInUse => TryAgain,
-    /// The other servers have no leader, but are enough to elect one. This server lets them go
-    /// first, because as their leader it would refuse reads until it has applied its log. To do:
-    /// Nothing. It starts after 15 s at most.
-    ElectionPending => TryAgain,
 
     // Reasons that a probe reports.
     /// No leader is known. To do: Wait 10 s for an election. If there is still no leader, see [no
@@ -239,10 +235,10 @@ reasons! {
     /// do: Wait.
     NotCaughtUp => Negative,
     /// The server refuses reads, as it does after a start until it has applied its log. convene
-    /// then reloads its config, which can take a few seconds. A leader gives up its leadership 2 s
-    /// after that request. To do: If this lasts for a minute, search the agent's log for "Reload
-    /// config failed", and correct the config. Don't restart the server first, because that config
-    /// also fails a start.
+    /// then reloads its config, which can take a few seconds. A leader tries once to transfer its
+    /// leadership, 2 s after that request. To do: If this lasts for a minute, search the agent's log
+    /// for "Reload config failed", and correct the config. Don't restart the server first, because
+    /// that config also fails a start.
     ReadsRefused => Negative,
     /// The server is not persisting new writes: its Raft log has been stalled for 30 s while a
     /// majority commits writes without it. To do: Check whether its disk

@@ -76,13 +76,11 @@ pub struct PeerView {
     pub leader: Option<SocketAddr>,
     pub raft_peers: BTreeSet<SocketAddr>,
     /// The Raft peers with their voter status, node IDs and names. `None` if the token may not read
-    /// them, or if the server has had no contact with a peer since it started.
+    /// them, or if the server has had no contact with a peer since it started. They are nameless if
+    /// a server without a leader refuses the read that verifies their names.
     pub servers: Option<Vec<RaftServer>>,
     /// Whether the server was sent convene's ACL token, and responded that it does not exist.
     pub is_token_unknown: bool,
-    /// Whether the server refused a read, as it does after a start. The names in `servers` may then
-    /// be those of other servers, and its datacenter may be unknown.
-    pub refuses_reads: bool,
     /// The term and index of the server's last log entry.
     pub last_log: Option<LogPosition>,
 }

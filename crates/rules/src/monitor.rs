@@ -10,7 +10,7 @@
 //! | Rejoin a server or a client | It has lost contact with the cluster. | no |
 //! | Turn off autopilot's `cleanup_dead_servers` | A server with a stable address is ready. | no |
 //! | Remove a Raft peer | Its server was scaled down without leaving. | no |
-//! | Reload a server's config, so that it accepts reads | It has applied its log since its start, or has been running for 30 s. | no |
+//! | Reload a server's config, so that it accepts reads | It has applied its log since its start, or convene has been unable to tell for 30 s. | no |
 //! | Restart a server | Its per-Pod Service has a new address. | no |
 //! | Restart the container | The StatefulSet was scaled before a cluster had formed. | no |
 //! | Mark another server's Pod as not ready | The leader cannot reach that Pod for 3 s. | yes |
@@ -18,7 +18,7 @@
 //! | Kill the leader | Its disk hangs for `--disk-timeout`. | yes |
 //! | Restart a server | Its Raft log stays stalled after its volume was full. | yes |
 //! | Transfer leadership, or restart the leader | Replication to a follower stays stuck after that follower's volume was full. | yes |
-//! | Transfer leadership, or restart the leader | It still refuses reads 2 s after that request, because the reload is slow or fails. | yes |
+//! | Transfer leadership, once | The leader still refuses reads 2 s after convene has requested that reload, which is slow or fails. | yes |
 //! | Restart a server | It cannot forward requests to the leader for 60 s. | yes |
 //! | Restart a client | Its gossip has shut down, or rejoining has not helped for 60 s. | yes |
 //!
@@ -26,6 +26,7 @@
 //! address.
 
 pub mod auto_repair;
+pub mod catch_up;
 pub mod certificate;
 pub mod check_error;
 pub mod failover;
@@ -168,6 +169,10 @@ pub(crate) fn actions(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
             read_limit::must_reload(state).then_some(read_limit::RELOAD_INTERVAL),
         ),
         (
+            Task::CheckPersistedTokens,
+            read_limit::token_check_interval(state),
+        ),
+        (
             Task::RecordReady,
             is_verified_ready.then_some(record_ready_interval),
         ),
@@ -193,7 +198,7 @@ pub(crate) fn actions(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
         ),
         (
             Task::ReplaceLimitedLeader,
-            read_limit::is_limited_leader(state).then_some(STUCK_LEADER_TRANSFER_INTERVAL),
+            read_limit::must_transfer_leadership(state).then_some(RETRY_INTERVAL),
         ),
     ]
 }

@@ -1,5 +1,5 @@
-# For deploy/server: states the default, with which a starting server refuses reads until it has
-# applied its log. See docs/limits.md#wrong-answers-from-a-restarted-server.
+# For deploy/server: makes a starting server refuse reads until it has applied its log, even if a
+# script in its Pod turns that default off. See docs/limits.md#wrong-answers-from-a-restarted-server.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:

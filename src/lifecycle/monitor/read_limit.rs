@@ -1,24 +1,23 @@
 //! Watches a server that has the [read limit](convene_rules::start::read_limit), and lifts it.
 
 use super::Monitor;
-use crate::lifecycle::observe::port;
+use crate::lifecycle::observe::catch_up::{leader_last_index, measure};
 use crate::volume::READ_LIMIT;
 use convene_consul::config::command::RunningAgent;
 use convene_consul::credentials::TokenSource;
-use convene_consul::{AgentClient, AgentSelf, Error};
+use convene_consul::{AgentClient, Error};
 use convene_report::{Reason, error_chain};
-use convene_rules::monitor::read_limit::{LiftTrigger, lift_trigger, must_reload_for_shutdown};
-use convene_rules::monitor::readiness::FsmSample;
+use convene_rules::monitor::catch_up::FsmSample;
+use convene_rules::monitor::read_limit::{LiftTrigger, lift_trigger};
 use convene_rules::monitor::state::LogProgress;
 use nix::sys::signal::{Signal, kill, raise};
 use nix::unistd::Pid;
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tracing::{info, warn};
 
-/// How long the lift may delay a shutdown. The disk or the agent may hang.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long an agent without many services takes for a reload.
 const RELOAD_TIME: Duration = Duration::from_millis(50);
 
@@ -31,10 +30,10 @@ pub async fn query_progress(monitor: &Monitor) {
     let progress = match log_progress(monitor, leader).await {
         Ok(progress) => progress,
         Err(error) if error.is_tls_failure() => LogProgress::Hidden,
-        Err(error) if error.is_unresponsive() || error.is_refused() => LogProgress::NotApplied,
+        Err(error) if error.is_unresponsive() || error.is_refused() => LogProgress::Unknown,
         Err(_) => LogProgress::Hidden,
     };
-    monitor.state().read_limit.record_progress(progress);
+    monitor.state().record_log_progress(progress);
 }
 
 async fn log_progress(monitor: &Monitor, leader: SocketAddr) -> Result<LogProgress, Error> {
@@ -42,32 +41,23 @@ async fn log_progress(monitor: &Monitor, leader: SocketAddr) -> Result<LogProgre
     let Some(first) = FsmSample::of(&agent_self) else {
         return Ok(LogProgress::Hidden);
     };
-    monitor.state().read_limit.record_sample(first);
-    let target = target_index(monitor, &agent_self, leader).await;
-    let Some(target) = target.filter(|target| first.index >= *target) else {
-        return Ok(LogProgress::NotApplied);
-    };
-    let interval = monitor.state().read_limit.sample_interval();
-    sleep(interval).await;
-    let later = FsmSample::of(&with_any_token(monitor, AgentClient::agent_self).await?);
-    if later.is_some_and(|later| first.has_applied(later, target)) {
-        return Ok(LogProgress::Applied);
+    let mut progress = monitor.state().read_limit.catch_up;
+    if !progress.has_target(leader) {
+        let consul = &monitor.context.consul;
+        let Some(index) = leader_last_index(consul, Some(&agent_self), leader).await else {
+            return Ok(LogProgress::Unknown);
+        };
+        progress.set_target(leader, index);
     }
-    Ok(LogProgress::NotApplied)
-}
-
-/// Returns the index that the server must apply. `None` if the leader does not respond.
-async fn target_index(monitor: &Monitor, own: &AgentSelf, leader: SocketAddr) -> Option<u64> {
-    if let Some(index) = monitor.state().read_limit.target_index(leader) {
-        return Some(index);
-    }
-    let index = if own.is_leader() {
-        own.numeric_raft_stat("last_log_index")?
+    let second_request = with_any_token(monitor, AgentClient::agent_self);
+    let result = measure(&mut progress, first, second_request).await;
+    monitor.state().read_limit.catch_up = progress;
+    result?;
+    Ok(if progress.is_applied() {
+        LogProgress::Applied
     } else {
-        port::last_index(&monitor.context.consul, leader).await?
-    };
-    monitor.state().read_limit.record_target(leader, index);
-    Some(index)
+        LogProgress::Behind
+    })
 }
 
 /// Sends a request with the agent's recovery token. Falls back to convene's own token if there is
@@ -100,20 +90,6 @@ pub async fn lift(monitor: &Monitor) {
     query(monitor).await;
 }
 
-/// Lifts the limit at the start of a shutdown, which can take minutes and runs without the monitor.
-pub async fn lift_for_shutdown(monitor: &Monitor) {
-    if !monitor.state().read_limit.is_active() {
-        return;
-    }
-    let lift = async {
-        let agent = prepare_reload(monitor).await;
-        if must_reload_for_shutdown(&monitor.state()) {
-            request_reload(monitor, agent, Some(LiftTrigger::Shutdown)).await;
-        }
-    };
-    let _ = timeout(SHUTDOWN_TIMEOUT, lift).await;
-}
-
 /// Deletes the limit's file, and returns the agent's own process. That may not be convene's child,
 /// which is then an entrypoint without `exec`, and would die of a SIGHUP.
 async fn prepare_reload(monitor: &Monitor) -> Option<Pid> {
@@ -130,6 +106,10 @@ async fn prepare_reload(monitor: &Monitor) -> Option<Pid> {
 /// Prefers a signal, which needs neither a token nor a working API. It fails without `CAP_KILL` if
 /// the agent runs as another user.
 async fn request_reload(monitor: &Monitor, agent: Option<Pid>, trigger: Option<LiftTrigger>) {
+    let is_agent_stopping = || monitor.context.is_agent_stopping.load(SeqCst);
+    if is_agent_stopping() {
+        return;
+    }
     record_request(monitor, trigger);
     if agent.is_some_and(|pid| kill(pid, Signal::SIGHUP).is_ok()) {
         return;
@@ -137,7 +117,9 @@ async fn request_reload(monitor: &Monitor, agent: Option<Pid>, trigger: Option<L
     if let Err(error) = with_any_token(monitor, AgentClient::reload).await {
         info!(%error, "could not request a config reload through the agent's API");
         // The supervisor forwards the signal to its child, if that is still running.
-        let _ = raise(Signal::SIGHUP);
+        if !is_agent_stopping() {
+            let _ = raise(Signal::SIGHUP);
+        }
     }
 }
 

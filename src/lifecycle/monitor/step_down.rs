@@ -56,18 +56,13 @@ impl Monitor {
         }
     }
 
-    /// Forces an election if this leader still has the read limit, like
-    /// [`Self::replace_stuck_leader`].
+    /// Transfers leadership because this leader still has the read limit.
     pub(super) async fn replace_limited_leader(&self) {
-        let message = "giving up leadership: this server still refuses reads, because Consul has \
-                       not reloaded its config";
+        self.state().read_limit.record_transfer_attempt();
+        let message = "transferring leadership: this server still refuses reads, because Consul \
+                       has not reloaded its config";
         self.warn(Failure::new(Reason::ReadsRefused, message));
         self.transfer_leadership(ServerAddrs::new).await;
-        let view_after = self.observer.local_agent().own_view().await;
-        let mut state = self.state();
-        if view_after.is_leader() && rules::read_limit::may_restart_leader(&state) {
-            state.request_restart(RestartCause::ReadsRefused);
-        }
     }
 
     /// Transfers leadership to any server but those that `avoid` returns before each attempt.

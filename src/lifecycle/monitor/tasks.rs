@@ -61,6 +61,11 @@ impl Monitor {
             Task::ConnectToPods => self.connect_to_pods().await,
             Task::AddToService => self.context.add_to_service().await,
             Task::LiftReadLimit => read_limit::lift(self).await,
+            Task::CheckPersistedTokens => {
+                concurrent
+                    .run(async move |context| this.check_persisted_tokens(context))
+                    .await
+            }
             Task::RecordReady if self.state().voter.is_readiness_recorded() => {
                 serial.run(save_cluster_state).await;
             }

@@ -1,41 +1,32 @@
 //! Checks whether this server has applied the cluster's Raft log since its agent started. Until
 //! then, its stale reads are incomplete, and writes would pause if it became the leader.
 //!
-//! The leader's log keeps growing, so the target index is the leader's last index at the time the
-//! agent first reported this leader. Once the target is reached, the check passes until the agent
-//! restarts. The progress is stored on the volume, because each `convene check ready` is a new
-//! process.
+//! Once [the rule](convene_rules::monitor::catch_up) finds the log applied, the check passes until
+//! the agent restarts. The progress is stored on the volume, because each `convene check ready` is
+//! a new process.
 
 use super::{LocalAgent, port};
 use crate::volume::{DataDir, LOG_APPLIED};
-use convene_consul::AgentSelf;
 use convene_consul::sockets::socket_ids;
+use convene_consul::{AgentClient, AgentSelf, Error};
 use convene_report::Reason;
+use convene_rules::monitor::catch_up::{CatchUp, FsmSample};
 use convene_rules::monitor::check_error::{VoterCheckError, failed};
-use convene_rules::monitor::readiness::FsmSample;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
-use std::time::Duration;
 use tokio::time::sleep;
 
-/// The delay between two samples, long enough for the agent to apply one batch.
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
-
-/// The persisted progress of one agent process.
+/// The content of [`LOG_APPLIED`].
 #[derive(Serialize, Deserialize)]
-struct CatchUp {
+struct Saved {
     /// The listening sockets of the server port, which identify the agent process.
     #[serde(rename = "agent")]
     agent_sockets: Vec<String>,
-    leader: Option<SocketAddr>,
-    /// The leader's last log index when the agent first reported this leader.
-    #[serde(rename = "log_end")]
-    target_index: u64,
-    /// Whether the server has caught up, as far as convene can determine.
-    is_applied: bool,
+    #[serde(flatten)]
+    progress: CatchUp,
 }
 
-impl CatchUp {
+impl Saved {
     fn read(data: &DataDir) -> Option<Self> {
         serde_json::from_str(&data.read(LOG_APPLIED).ok()??).ok()
     }
@@ -50,8 +41,8 @@ pub(super) fn reset_progress(data: &DataDir) {
 /// lost its vote.
 pub fn was_ready_before(local: &LocalAgent, data: &DataDir) -> bool {
     let current_sockets = listening_sockets(local);
-    CatchUp::read(data).is_some_and(|saved| {
-        saved.is_applied
+    Saved::read(data).is_some_and(|saved| {
+        saved.progress.is_applied()
             && saved
                 .agent_sockets
                 .iter()
@@ -83,43 +74,38 @@ pub(super) async fn check(
     let agent_sockets = agent_self
         .and_then(AgentSelf::rpc_bind_address)
         .map_or_else(|| listening_sockets(local), socket_ids);
-    let target_index =
-        match CatchUp::read(data).filter(|saved| saved.agent_sockets == agent_sockets) {
-            Some(saved) if saved.is_applied => return Ok(()),
-            Some(saved) if saved.leader == Some(leader) => saved.target_index,
-            _ => leader_last_index(local, agent_self, leader)
-                .await
-                .unwrap_or_default(),
-        };
-    let (index, is_applied) = match agent_self.and_then(FsmSample::of) {
-        Some(sample) if sample.index < target_index => (sample.index, false),
-        Some(sample) => {
-            sleep(SAMPLE_INTERVAL).await;
-            let later = FsmSample::of(&local.agent.agent_self().await?);
-            (
-                sample.index,
-                later.is_some_and(|later| sample.has_applied(later, target_index)),
-            )
+    let saved = Saved::read(data).filter(|saved| saved.agent_sockets == agent_sockets);
+    let mut progress = saved.map(|saved| saved.progress).unwrap_or_default();
+    if progress.is_applied() {
+        return Ok(());
+    }
+    if !progress.has_target(leader) {
+        let index = leader_last_index(&local.agent, agent_self, leader)
+            .await
+            .or_else(|| agent_self?.numeric_raft_stat("commit_index"));
+        progress.set_target(leader, index.unwrap_or_default());
+    }
+    let target_index = progress.target_index();
+    let index = match (agent_self.and_then(FsmSample::of), local.advertised) {
+        (Some(first), _) => {
+            measure(&mut progress, first, local.agent.agent_self()).await?;
+            first.index
         }
-        None => {
-            let Some(own_address) = local.advertised else {
-                return Ok(());
-            };
+        (None, Some(own_address)) => {
             let index = port::last_index(&local.agent, own_address)
                 .await
                 .unwrap_or(target_index);
-            (index, index >= target_index)
+            progress.record_received(index);
+            index
         }
+        (None, None) => return Ok(()),
     };
-    let progress = CatchUp {
+    let saved = Saved {
         agent_sockets,
-        leader: Some(leader),
-        target_index,
-        is_applied,
+        progress,
     };
-    let write_result =
-        data.write_without_fsync(LOG_APPLIED, &serde_json::json!(progress).to_string());
-    if is_applied || write_result.is_err() {
+    let write_result = data.write_without_fsync(LOG_APPLIED, &serde_json::json!(saved).to_string());
+    if progress.is_applied() || write_result.is_err() {
         return Ok(());
     }
     let message = format!(
@@ -129,17 +115,29 @@ pub(super) async fn check(
     failed(Reason::NotCaughtUp, &message)
 }
 
-/// The leader's last log index. Falls back to this server's commit index if the leader does not
-/// respond.
-async fn leader_last_index(
-    local: &LocalAgent,
+/// Updates `progress` with a sample. Sends `second_request` only if the rule needs a second one.
+pub async fn measure(
+    progress: &mut CatchUp,
+    first: FsmSample,
+    second_request: impl Future<Output = Result<AgentSelf, Error>>,
+) -> Result<(), Error> {
+    if let Some(delay) = progress.record_first_sample(first) {
+        sleep(delay).await;
+        if let Some(second) = FsmSample::of(&second_request.await?) {
+            progress.record_second_sample(first, second);
+        }
+    }
+    Ok(())
+}
+
+/// The leader's last log index. `None` if the leader does not respond.
+pub async fn leader_last_index(
+    agent: &AgentClient,
     agent_self: Option<&AgentSelf>,
     leader: SocketAddr,
 ) -> Option<u64> {
-    if agent_self.is_some_and(AgentSelf::is_leader) {
-        return agent_self?.numeric_raft_stat("last_log_index");
+    match agent_self.filter(|agent_self| agent_self.is_leader()) {
+        Some(agent_self) => agent_self.numeric_raft_stat("last_log_index"),
+        None => port::last_index(agent, leader).await,
     }
-    port::last_index(&local.agent, leader)
-        .await
-        .or_else(|| agent_self?.numeric_raft_stat("commit_index"))
 }

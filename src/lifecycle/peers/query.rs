@@ -90,14 +90,15 @@ async fn query_agent(context: &DisklessContext, address: SocketAddr) -> Result<P
     // the names only in that case.
     if let (None, Some(servers)) = (leader, &mut servers) {
         let result = correct_names_from_catalog(&mut connection, servers).await;
-        refuses_reads |= result.is_err_and(|error| error.is_over_request_limit());
+        if result.is_err_and(|error| refuses_reads || error.is_over_request_limit()) {
+            servers.iter_mut().for_each(RaftServer::forget_name);
+        }
     }
     Ok(PeerStatus::InCluster(PeerView {
         leader,
         raft_peers,
         servers,
         is_token_unknown,
-        refuses_reads,
         last_log: stats.last_log_position(),
     }))
 }

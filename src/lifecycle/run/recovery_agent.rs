@@ -7,10 +7,10 @@
 //! A wrapper script's own `CONSUL_HTTP_ADDR` is overridden, unless the script has the name of the
 //! Consul binary or the image's entrypoint script, or does not execute its arguments.
 
-use super::process::Process;
 use super::stand_in::StandIn;
 use crate::lifecycle::cluster::peers_json;
 use crate::lifecycle::context::Context;
+use crate::lifecycle::process::Process;
 use crate::settings::Config;
 use crate::volume::DataDir;
 use convene_consul::config::command::AgentCommand;

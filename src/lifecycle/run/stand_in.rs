@@ -7,7 +7,7 @@
 //! diverges from its peers' permanently.
 
 use super::http::serve;
-use super::process::Launch;
+use crate::lifecycle::process::Launch;
 use crate::settings::Config;
 use convene_consul::config::command::AgentCommand;
 use convene_report::{Failure, Reason};

@@ -1,48 +1,17 @@
-//! Determines the agent's version, and warns if convene does not support it.
+//! Warns if convene does not support the running agent's version.
 
-use super::process::KEEP_PROCESS_GROUP;
 use crate::lifecycle::context::DisklessContext;
 use convene_consul::Version;
-use convene_consul::config::command::AgentCommand;
 use convene_report::Reason;
-use nix::sys::signal::{Signal, killpg};
-use nix::unistd::Pid;
 use std::convert::Infallible;
 use std::future::pending;
-use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
-use tokio::process::Command;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 /// The bounds of the exponential backoff between queries.
 const MIN_DELAY: Duration = Duration::from_secs(1);
 const MAX_DELAY: Duration = Duration::from_secs(60);
-/// How long `consul version` may take. It needs 40 ms, but a CPU limit can throttle it.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Runs the agent's command with `version` in place of `agent`. `None` if it reports no version.
-pub(super) async fn of_command(command: &AgentCommand) -> Option<Version> {
-    let words = command.version_command();
-    let (program, arguments) = words.split_first()?;
-    let child = Command::new(program)
-        .args(arguments)
-        .envs([KEEP_PROCESS_GROUP])
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::null())
-        .process_group(0)
-        .kill_on_drop(true)
-        .spawn()
-        .ok()?;
-    let group = Pid::from_raw(child.id()?.cast_signed());
-    let Ok(output) = timeout(COMMAND_TIMEOUT, child.wait_with_output()).await else {
-        // An entrypoint that ignores its arguments may have started an agent.
-        let _ = killpg(group, Signal::SIGKILL);
-        return None;
-    };
-    Version::from_cli_output(&output.ok()?.stdout)
-}
 
 /// Queries the agent until it reports its version, and warns at most once per process. A version
 /// that ACLs hide or that cannot be parsed causes no warning. Never returns.

@@ -4,10 +4,10 @@ use crate::lifecycle::context::Context;
 use crate::lifecycle::observe::port;
 use crate::lifecycle::own_pod::PodStatus;
 use crate::settings::Config;
-use clap::ValueEnum;
 use convene_kubernetes::{self as kubernetes, pod};
+use convene_pod::Leave;
 use convene_report::Reason;
-use convene_rules::stop::cause::{Cause, Leave};
+use convene_rules::stop::cause::Cause;
 use convene_rules::stop::plan::{CauseRetry, Denial, FoundCause, QueryFailure, ServiceStatus};
 use convene_rules::stop::wait::NOTICE_DELAY;
 use convene_rules::volume::PersistedState;
@@ -87,22 +87,21 @@ pub async fn service_status(config: &Config, state: &PersistedState) -> ServiceS
     }
 }
 
-/// Parses the Pod's `convene.dev/leave` annotation, ignoring case. Returns `None` if the annotation
-/// is missing, invalid or `auto`, in which case `--leave` applies.
+/// Returns the value with which the Pod's annotation overrides `--leave`. Warns if it is invalid.
 pub async fn leave_override(context: &Context, pod: Option<&Pod>) -> Option<Leave> {
     let value = pod::annotation(pod?, pod::LEAVE)?;
-    let Ok(leave) = Leave::from_str(value.trim(), true) else {
-        let message = format!(
-            "ignoring invalid annotation {}={value:?}: expected always, never or auto",
-            pod::LEAVE
-        );
-        context
-            .events
-            .warn(Reason::AnnotationInvalid, &message)
-            .await;
-        return None;
-    };
-    (leave != Leave::Auto).then_some(leave)
+    match Leave::of_annotation(value) {
+        Ok(leave) => leave,
+        Err(problem) => {
+            let name = pod::LEAVE;
+            let message = format!("ignoring invalid annotation {name}={value:?}: {problem}");
+            context
+                .events
+                .warn(Reason::AnnotationInvalid, &message)
+                .await;
+            None
+        }
+    }
 }
 
 /// Determines from the StatefulSet why this Pod is being deleted.

@@ -26,6 +26,7 @@ use futures_util::future::join_all;
 use nix::sys::signal::{Signal, kill};
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
@@ -122,6 +123,7 @@ impl Shutdown<'_> {
 
     /// Requests the leave through Consul's API, and falls back to a signal.
     async fn request_leave(&self, api_responded: bool, limit: Duration) -> Result<(), Failure> {
+        self.context.is_agent_stopping.store(true, SeqCst);
         match self.local.agent.leave(limit).await {
             Err(
                 error @ Error::Status {

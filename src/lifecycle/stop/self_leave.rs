@@ -9,6 +9,7 @@ use convene_consul::Error;
 use convene_report::{Failure, Reason};
 use convene_rules::monitor::check_error::unavailable_failure;
 use nix::sys::signal::Signal;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 use tokio::time::Instant;
 use tracing::info;
@@ -51,6 +52,7 @@ async fn leave_by_api(context: &Context, signal: Signal, until: Instant) -> Resu
         Role::Client => api_deadline,
         Role::Server => until,
     };
+    context.is_agent_stopping.store(true, SeqCst);
     match agent.leave(api_deadline - Instant::now()).await {
         // An agent that has left may exit before it responds.
         Ok(()) | Err(Error::Closed { .. }) => {

@@ -19,7 +19,8 @@ const LIMIT_FILE: &str = "convene/read-limit/limit.json";
 const VARIABLE: &str = "CONVENE_REFUSE_READS_UNTIL_READY";
 const TOKEN: &str = "11111111-2222-3333-4444-555555555555";
 
-/// Servers with convene's defaults, and the KV entry `old`. The first one is the leader.
+/// Servers outside Kubernetes that have turned the limit on, and the KV entry `old`. The first one is
+/// the leader.
 struct Cluster {
     servers: Vec<LocalServer>,
     /// The script through which later starts run the agent.
@@ -34,7 +35,7 @@ impl Cluster {
             entrypoint: None,
         };
         for number in 0..size {
-            with_probes(&mut cluster.servers[number]);
+            with_probes(cluster.servers[number].set(VARIABLE, "true"));
             if !config["acl"].is_null() {
                 cluster.servers[number].token = TOKEN;
             }
@@ -82,7 +83,11 @@ impl Cluster {
 
     /// Makes later starts go through a `docker-entrypoint.sh` with these commands.
     fn use_entrypoint(&mut self, script: &str) {
-        let entrypoint = self.servers[0].file("docker-entrypoint.sh");
+        self.use_wrapper("docker-entrypoint.sh", script);
+    }
+
+    fn use_wrapper(&mut self, name: &str, script: &str) {
+        let entrypoint = self.servers[0].file(name);
         write_script(&entrypoint, &format!("#!/bin/sh\n{script}\n"));
         self.entrypoint = Some(entrypoint.display().to_string());
     }

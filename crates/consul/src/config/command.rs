@@ -29,6 +29,10 @@ pub const RENDERED_CONFIG: &str = "convene/agent.json";
 /// The config directory that holds convene's read limit, relative to the data directory.
 pub const READ_LIMIT_DIR: &str = "convene/read-limit";
 
+/// The flag that keeps the tokens which a hook has set through the agent's API. The reload that lifts
+/// the read limit would drop them.
+pub const PERSIST_TOKENS: &str = "-hcl=acl{enable_token_persistence=true}";
+
 /// The agent's command line, and the config that Consul will derive from it.
 #[derive(Clone, Default)]
 pub struct AgentCommand {
@@ -197,10 +201,10 @@ impl AgentCommand {
             .map_or(0, |last| last + 1)
     }
 
-    /// Returns the command that prints the version of the agent's binary.
-    pub fn version_command(&self) -> Vec<OsString> {
-        let programs = self.words.iter().take_while(|word| *word != "agent");
-        programs.cloned().chain(["version".into()]).collect()
+    /// Returns the program that gets `agent` as its first argument: Consul, or the entrypoint of
+    /// its image.
+    pub fn agent_program(&self) -> Option<&OsString> {
+        self.words.windows(2).find(|it| starts_agent(it))?.first()
     }
 
     /// Whether the command loads convene's read limit, which may have been lifted since.

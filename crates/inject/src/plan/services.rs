@@ -15,7 +15,7 @@ const DROP_GUIDE: &str = "docs/reference/inject.md#drop-the-per-pod-services";
 /// Why the servers get no per-Pod Services.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum NoServices {
-    /// The user has passed `--pod-services=false`, now or in an earlier run.
+    /// The user has passed `--pod-services=false`, or an earlier run has recorded that choice.
     Declined,
     HostNetwork,
     JoinsWan,
@@ -68,16 +68,25 @@ pub(super) fn decide(
     {
         Some(NoServices::NoReadLimit(obstacle))
     } else {
-        container_comparing_leader_with_pod_ip(servers, form)
+        container_comparing_leader_with_pod_ip(agent, form)
             .map(|container| NoServices::LeaderByPodIp(container.to_owned()))
     })
 }
 
 impl NoServices {
+    /// Whether to record the decision for later runs. After a seed script, they would otherwise
+    /// mistake the variable that this run sets for the user's acceptance of wrong answers.
+    pub(super) fn must_be_recorded(&self) -> bool {
+        matches!(
+            self,
+            Self::Declined | Self::NoReadLimit(Obstacle::SeedScript)
+        )
+    }
+
     /// Returns the report's line about this decision.
     pub(super) fn note(&self) -> String {
         let cause = match self {
-            Self::Declined => "you chose that with --pod-services",
+            Self::Declined => "--pod-services or the annotation convene.dev/pod-services is false",
             Self::HostNetwork => "clients rely on the node addresses of servers with hostNetwork",
             Self::JoinsWan | Self::MayJoinWan => {
                 "other datacenters (retry_join_wan) could not reach a ClusterIP, unless you set \

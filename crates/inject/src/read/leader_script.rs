@@ -4,11 +4,10 @@
 //! It takes one statement that uses both Consul's response and the Pod's IP, directly or through
 //! variables and functions. So neither a wait for any leader nor a comparison by name counts.
 
-use super::Servers;
-use crate::values::{items, strings};
-use convene_pod::Form;
+use convene_pod::scripts::{is_name_character, mentions};
 use convene_pod::shell::active_text;
-use serde_json::Value;
+use convene_pod::{Agent, Form};
+use k8s_openapi::api::core::v1::Container;
 use std::collections::BTreeSet;
 
 /// The endpoints, commands and fields that return the address of the leader or the peers.
@@ -26,66 +25,29 @@ const API_ADDRESS_PARTS: [&str; 3] = ["://", "/v1/", ":850"];
 
 /// Returns the name of a container with such a script, as it will be in this `form`.
 pub fn container_comparing_leader_with_pod_ip<'a>(
-    servers: &'a Servers,
+    agent: &Agent<'a>,
     form: Form,
 ) -> Option<&'a str> {
-    let pod = servers.pod();
-    let mut containers = items(&pod["initContainers"]).chain(items(&pod["containers"]));
-    let container = containers.find(|container| {
-        let commands = remaining_commands(servers, container, form);
-        let files = named_files(servers, &commands);
-        compares(container, commands.into_iter().chain(files))
-    })?;
-    container["name"].as_str()
+    let mut containers = agent.all_containers();
+    let container = containers.find(|it| compares(it, &agent.scripts(it, form).concat()))?;
+    Some(&container.name)
 }
 
-/// Returns the arguments of a container's command, hooks and probes, except for those that `inject`
-/// replaces.
-fn remaining_commands<'a>(servers: &Servers, container: &'a Value, form: Form) -> Vec<&'a str> {
-    let is_sidecar = container["name"] != servers.container()["name"];
-    let mut actions = vec![container, &container["lifecycle"]["postStart"]["exec"]];
-    if is_sidecar || form == Form::Init {
-        actions.extend(["livenessProbe", "startupProbe"].map(|it| &container[it]["exec"]));
-    }
-    if is_sidecar || servers.keeps_hook(form) {
-        actions.push(&container["lifecycle"]["preStop"]["exec"]);
-    }
-    if is_sidecar {
-        actions.push(&container["readinessProbe"]["exec"]);
-    }
-    actions
-        .into_iter()
-        .flat_map(|action| strings(&action["command"]).chain(strings(&action["args"])))
-        .collect()
-}
-
-/// Returns the contents of the files in the Pod's ConfigMaps that these commands name.
-fn named_files<'a>(servers: &'a Servers, commands: &[&str]) -> Vec<&'a str> {
-    let names: BTreeSet<&str> = commands
-        .iter()
-        .flat_map(|text| text.split(|it: char| !it.is_alphanumeric() && !"-_.".contains(it)))
-        .collect();
-    (servers.objects.config_maps.iter())
-        .flat_map(|map| map.data.iter().flatten())
-        .filter(|(name, _)| names.contains(name.as_str()))
-        .map(|(_, text)| text.as_str())
-        .collect()
-}
-
-fn compares<'a>(container: &Value, mut scripts: impl Iterator<Item = &'a str>) -> bool {
+fn compares(container: &Container, scripts: &[&str]) -> bool {
     let mut names = Names {
         raft: BTreeSet::new(),
         pod_ip: BTreeSet::from([POD_IP.to_owned()]),
     };
-    for variable in items(&container["env"]) {
-        let field = variable["valueFrom"]["fieldRef"]["fieldPath"].as_str();
-        if field.is_some_and(|path| path.starts_with("status.podIP"))
-            || names.uses_pod_ip(variable["value"].as_str().unwrap_or_default())
+    for variable in container.env.iter().flatten() {
+        let source = variable.value_from.as_ref();
+        let field = source.and_then(|source| source.field_ref.as_ref());
+        if field.is_some_and(|field| field.field_path.starts_with("status.podIP"))
+            || names.uses_pod_ip(variable.value.as_deref().unwrap_or_default())
         {
-            (names.pod_ip).extend(variable["name"].as_str().map(str::to_owned));
+            names.pod_ip.insert(variable.name.clone());
         }
     }
-    scripts.any(|script| names.read(script))
+    scripts.iter().any(|script| names.read(script))
 }
 
 /// The variables and functions that yield a Raft address, and those that yield the Pod's IP.
@@ -143,13 +105,4 @@ fn assigned_name(statement: &str) -> Option<&str> {
     let (before, _) = statement.split_once('=')?;
     let name = before.split_whitespace().last()?;
     name.chars().all(is_name_character).then_some(name)
-}
-
-fn mentions(text: &str, names: &BTreeSet<String>) -> bool {
-    text.split(|it| !is_name_character(it))
-        .any(|word| names.contains(word))
-}
-
-fn is_name_character(character: char) -> bool {
-    character.is_ascii_alphanumeric() || character == '_'
 }

@@ -87,13 +87,9 @@ fn obstacle_to_the_read_limit_rules_them_out() {
         let set = with_container(json!({"args": args}));
         assert_only_on_request(&set.to_string(), &choosing(None));
     }
-    for command in [
-        "su-exec consul consul",
-        "/convene/convene run --exec -- consul",
-    ] {
-        let set = with_container(json!({"command": Vec::from_iter(command.split(' '))}));
-        assert_only_on_request(&set.to_string(), &choosing(None));
-    }
+    let command = ["/convene/convene", "run", "--exec", "--", "consul"];
+    let set = with_container(json!({"command": command}));
+    assert_only_on_request(&set.to_string(), &choosing(None));
     let as_init_container = Options {
         init_container: true,
         ..Options::default()
@@ -111,6 +107,7 @@ fn accepted_or_invisible_obstacle_does_not() {
     for set in [
         with_watch("CONVENE_REFUSE_READS_UNTIL_READY", "false"),
         with_watch("CONVENE_LEAVE", "never"),
+        with_container(json!({"command": ["su-exec", "consul", "consul"]})),
         with_config_map(without_http, "may-enable-https", "/consul/config"),
         with_container(json!({"command": ["sh", "-c", "exec consul agent -server"], "args": null})),
     ] {

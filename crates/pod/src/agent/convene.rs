@@ -2,6 +2,7 @@
 
 use super::{Agent, Form};
 use crate::command::{CommandLine, arguments};
+use crate::leave::Leave;
 use crate::values::{self, ProbePort};
 use crate::volumes::{locate, mounts};
 use convene_consul::config::source::Source;
@@ -28,7 +29,7 @@ pub struct Convene {
     pub auto_repair: Setting<bool>,
     pub refuse_reads_until_ready: Setting<bool>,
     /// The value of `--leave` in the command that stops the agent.
-    pub leave: Option<String>,
+    pub leave: Setting<Leave>,
     /// The grace period of the command that stops the agent: `convene run` or the preStop hook.
     pub grace_period: Setting<Duration>,
 }
@@ -90,7 +91,7 @@ impl Agent<'_> {
             probe_port: Setting::parse(&start_option("probe-port"), probe_port),
             auto_repair: Setting::parse(&start_option("auto-repair"), values::boolean),
             refuse_reads_until_ready: self.switch("refuse-reads-until-ready"),
-            leave: self.option(stop_command, "leave").pop(),
+            leave: Setting::parse(&self.option(stop_command, "leave"), Leave::parse),
             grace_period: Setting::parse(
                 &self.option(stop_command, "grace-period"),
                 values::duration,

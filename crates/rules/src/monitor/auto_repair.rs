@@ -16,7 +16,7 @@ pub enum Repair {
     ReplaceSlowLeader,
     /// Force an election, because the leader has stopped replicating to a follower.
     ReplaceStuckLeader,
-    /// Force an election, because the leader still has the read limit.
+    /// Transfer leadership, because the leader still has the read limit.
     ReplaceLimitedLeader,
     MarkUnreachablePod,
 }
@@ -90,9 +90,7 @@ impl fmt::Display for Repair {
                 "transfer leadership or restart the agent, because replication to a follower is \
                  stuck"
             }
-            Self::ReplaceLimitedLeader => {
-                "transfer leadership or restart the agent, because it is the leader and refuses reads"
-            }
+            Self::ReplaceLimitedLeader => "transfer leadership, because this server refuses reads",
             Self::MarkUnreachablePod => "mark an unreachable server's Pod as not ready",
         })
     }

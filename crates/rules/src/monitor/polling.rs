@@ -118,7 +118,8 @@ fn server_observations(state: &MonitorState) -> Vec<(Task, Option<Duration>)> {
 fn read_limit_interval(state: &MonitorState) -> Option<Duration> {
     let limit = &state.read_limit;
     if !limit.is_lifting() {
-        return (limit.is_active() && limit.responded_at().is_none()).then_some(FAST_POLL_INTERVAL);
+        return (limit.is_active() && limit.unknown_since().is_none())
+            .then_some(FAST_POLL_INTERVAL);
     }
     if limit.refusing_after_reload_for() < RELOAD_INTERVAL || state.is_leader() {
         Some(URGENT_POLL_INTERVAL)
@@ -184,7 +185,7 @@ fn needs_fresh_view(state: &MonitorState) -> bool {
     let is_leader_lost_or_changed =
         !agent.has_leader() || agent.leader_status() != replication.view().leader_status;
     state.is_serving() && is_leader_lost_or_changed
-        || state.read_limit.is_active() && state.is_leader()
+        || state.read_limit.is_lifting() && state.is_leader()
         || replication.peers().is_empty()
         || replication.is_stalled()
         || !disk.is_fast()

@@ -1,12 +1,15 @@
 //! Decides when to lift the [read limit](crate::start::read_limit), and what to do if that fails.
+//!
+//! The limit lasts for as long as the server is known to have no leader or to be behind it, also
+//! during a shutdown. It times out only while convene cannot tell.
 
-use super::state::{LogProgress, MonitorState};
+use super::schedule::{Query, Task};
+use super::state::{LogProgress, MonitorState, TokenPersistence};
 use convene_report::{Failure, Reason};
 use std::time::Duration;
 
-/// How long a server may refuse reads after its agent first responded. Without a leader it never
-/// applies its log. This is a leader's only cap too: with 5 s, a long log gave wrong answers.
-const MAX_DURATION: Duration = Duration::from_secs(30);
+/// How long a server may refuse reads while convene cannot tell whether it has applied its log.
+const UNKNOWN_STATE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long after its start an agent that convene cannot reach is assumed to be running.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// How often to request a reload. With 2,000 services, one takes 8 s, and signals queue up behind
@@ -17,6 +20,12 @@ const RELOAD_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a leader may refuse reads after the reload request. That fails all reads in the cluster
 /// but stale ones.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the persisted tokens outlast the limit. With `auto_reload_config`, the deletion of the
+/// limit's file causes a second reload, which needs them too.
+const TOKEN_REMOVAL_DELAY: Duration = Duration::from_secs(10);
+const TOKEN_FILE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often to check whether the user's config still decides about token persistence.
+const TOKEN_CONFIG_POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Why convene lifts the limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,14 +36,13 @@ pub enum LiftTrigger {
     /// The applied index is hidden, and the server is otherwise ready.
     Ready,
     Timeout,
-    Shutdown,
 }
 
 /// Returns why the running server must stop refusing reads now, if it must.
 pub fn lift_trigger(state: &MonitorState) -> Option<LiftTrigger> {
     let limit = &state.read_limit;
-    let running_since = limit
-        .responded_at()
+    let unknown_since = limit
+        .unknown_since()
         .unwrap_or(limit.set_at() + START_TIMEOUT);
     match limit.progress() {
         _ if !limit.is_active() => None,
@@ -43,7 +51,7 @@ pub fn lift_trigger(state: &MonitorState) -> Option<LiftTrigger> {
         LogProgress::Hidden if state.ready_apart_from_read_limit().is_ok() => {
             Some(LiftTrigger::Ready)
         }
-        _ => (state.now() >= running_since + MAX_DURATION).then_some(LiftTrigger::Timeout),
+        _ => (state.now() >= unknown_since + UNKNOWN_STATE_TIMEOUT).then_some(LiftTrigger::Timeout),
     }
 }
 
@@ -56,28 +64,53 @@ pub(super) fn must_reload(state: &MonitorState) -> bool {
     }
 }
 
-/// Whether a shutdown must request a reload. It never repeats a request, because the signal that
-/// stops the agent would have to wait for another reload.
-pub fn must_reload_for_shutdown(state: &MonitorState) -> bool {
-    let limit = &state.read_limit;
-    limit.is_active() && !limit.is_lifting() && limit.responded_at().is_some()
+/// Returns the tasks that are due during a shutdown, which runs without the rest of the monitor.
+pub fn shutdown_tasks(state: &MonitorState) -> Vec<Task> {
+    let mut tasks = super::decide(state).tasks;
+    tasks.retain(|task| {
+        matches!(
+            task,
+            Task::Query(Query::Leader | Query::Voter | Query::Cluster)
+                | Task::QueryLogProgress
+                | Task::QueryReadLimit
+                | Task::LiftReadLimit
+        )
+    });
+    tasks
 }
 
 /// Whether this server is a leader that keeps refusing reads, and another voter could replace it.
-pub fn is_limited_leader(state: &MonitorState) -> bool {
+/// It tries that only once, because the reloads of the others may be just as slow, or fail too.
+pub(super) fn must_transfer_leadership(state: &MonitorState) -> bool {
     state.is_leader()
+        && !state.read_limit.has_tried_transfer()
         && state.read_limit.refusing_as_leader_for() >= LEADER_TIMEOUT
         && state.replication.view().voters().len() > 1
 }
 
-/// Whether to restart a limited leader that could not transfer its leadership. A config that fails
-/// a reload also fails a start, so the other servers must have a quorum without this one.
-pub fn may_restart_leader(state: &MonitorState) -> bool {
-    is_limited_leader(state) && super::is_majority_caught_up(state)
+/// How often to check on the tokens that the agent may persist only because of convene's flag.
+pub(super) fn token_check_interval(state: &MonitorState) -> Option<Duration> {
+    // A wrapper has added its settings by the time the agent responds.
+    state.read_limit.unknown_since()?;
+    match state.read_limit.persistence() {
+        TokenPersistence::Unchanged => None,
+        TokenPersistence::Unchecked => Some(TOKEN_FILE_POLL_INTERVAL),
+        TokenPersistence::Forced => may_remove_tokens(state).then_some(TOKEN_FILE_POLL_INTERVAL),
+        TokenPersistence::Configured | TokenPersistence::Unknown => {
+            Some(TOKEN_CONFIG_POLL_INTERVAL)
+        }
+    }
 }
 
-/// The warning for a limit that reloads have not lifted. A follower is never restarted for that,
-/// because it still votes.
+/// Whether to remove the persisted tokens. They would override the config at every later reload.
+pub fn may_remove_tokens(state: &MonitorState) -> bool {
+    let limit = &state.read_limit;
+    limit.persistence() == TokenPersistence::Forced
+        && (limit.lifted_at()).is_some_and(|at| state.now() >= at + TOKEN_REMOVAL_DELAY)
+}
+
+/// The warning for a limit that reloads have not lifted. The server is never restarted for that:
+/// a slow reload looks like a failed one, and a config that fails a reload also fails a start.
 pub(super) fn warning(state: &MonitorState) -> Option<Failure> {
     let message = "this server still refuses reads, because Consul has not reloaded its config. \
                    Search the agent's log for \"Reload config failed\", and correct the config \

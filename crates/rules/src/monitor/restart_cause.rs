@@ -30,8 +30,6 @@ pub enum RestartCause {
         "restarting the agent: replication to a follower is stuck, and only an election resumes it"
     )]
     ReplicationStuck,
-    #[error("restarting the agent: it refuses reads, and could not transfer its leadership")]
-    ReadsRefused,
     /// Holds the number of seconds for which the fsync has been pending.
     #[error(
         "killed the agent so that the other servers elect a leader: its disk has been hung for \
@@ -55,7 +53,6 @@ impl RestartCause {
             Self::LeaderUntracked => Some(Repair::RestartForUntrackedLeader),
             Self::LogSealed => Some(Repair::RestartAfterFullVolume),
             Self::ReplicationStuck => Some(Repair::ReplaceStuckLeader),
-            Self::ReadsRefused => Some(Repair::ReplaceLimitedLeader),
             Self::DiskHung(_) => Some(Repair::KillHungLeader),
         }
     }

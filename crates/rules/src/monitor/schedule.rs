@@ -49,6 +49,9 @@ pub enum Task {
     AddToService,
     /// Delete the read limit's file, and make the agent reload its config.
     LiftReadLimit,
+    /// Record whether the agent persists its tokens only because of the read limit, and remove them
+    /// once the limit no longer needs them.
+    CheckPersistedTokens,
     /// Release the restart lock once the server is ready. From then on, periodically persist the
     /// cluster state and remove the Raft peers of scaled-down servers.
     RecordReady,

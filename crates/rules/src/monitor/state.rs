@@ -17,7 +17,7 @@ pub use agent::AgentHealth;
 pub use api_access::{ApiAccess, ApiResponse, unauthorized_failure};
 pub use disk::{DiskHealth, DiskSpace, FAST_DISK_MAX_WAIT};
 pub use probes::{log_stalled_failure, reads_refused_failure};
-pub use read_limit::{LogProgress, ReadLimit, ReadResponse};
+pub use read_limit::{LogProgress, ReadLimit, ReadResponse, TokenPersistence};
 pub use replication::{Replication, UNREADY_AFTER, stall_fails_readiness};
 pub use restart::{AdvertisedAddress, RestartGate};
 pub use voter::VoterHealth;
@@ -100,6 +100,9 @@ impl MonitorState {
         if http_failure.is_none() {
             self.read_limit.record_response(self.now);
         }
+        if leader_status == LeaderStatus::NoLeader {
+            self.read_limit.record_no_leader(self.now);
+        }
         self.agent
             .record_leader(self.now, leader_status, http_failure);
         if self.agent.has_leader() {
@@ -114,8 +117,12 @@ impl MonitorState {
     }
 
     /// Records that the agent is about to start with the read limit.
-    pub fn record_read_limit(&mut self) {
-        self.read_limit = ReadLimit::set(self.now);
+    pub fn record_read_limit(&mut self, persistence: TokenPersistence) {
+        self.read_limit = ReadLimit::set(self.now, persistence);
+    }
+
+    pub fn record_log_progress(&mut self, progress: LogProgress) {
+        self.read_limit.record_progress(self.now, progress);
     }
 
     /// Records how this server responded to a read, while it may have the read limit.

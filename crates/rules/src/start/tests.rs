@@ -71,7 +71,6 @@ fn in_cluster(number: u8, leader: Option<u8>, listed: &[u8]) -> Peer {
             ),
             raft_peers,
             is_token_unknown: false,
-            refuses_reads: false,
             last_log: Some((1, 9)),
         }),
     )

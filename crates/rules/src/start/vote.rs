@@ -31,13 +31,6 @@ pub(super) fn vote(facts: &StartFacts<'_>) -> Decision {
 
 /// Fails with the reason why this server must not vote.
 fn check(facts: &StartFacts<'_>) -> Result<(), String> {
-    let mut views = facts.discovery.peers_with_cluster();
-    if let Some((peer, _)) = views.find(|(_, view)| view.refuses_reads) {
-        return Err(format!(
-            "{} still refuses the reads that identify its voters",
-            peer.name
-        ));
-    }
     let empty_peers = check_by_responses(facts)?;
     match &facts.marker {
         MarkerStatus::Present(marker) => check_losses(facts, marker, &empty_peers),

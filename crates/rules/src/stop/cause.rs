@@ -22,22 +22,11 @@
 //! cause except a new Service address or a replaced Pod. `--leave=never` never selects Leave.
 
 use super::revert::is_convene_removed;
-use clap::ValueEnum;
 use convene_kubernetes::stateful_set::ordinals;
+use convene_pod::Leave;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
 use std::fmt;
-
-/// The value of `--leave` or of the annotation `convene.dev/leave`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Leave {
-    /// Leave only if the server is scaled down, or will return at another address.
-    Auto,
-    /// Leave at every shutdown.
-    Always,
-    /// Never leave.
-    Never,
-}
 
 /// Why a server is shutting down. The variant names are logged as `cause`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,9 +1,10 @@
 //! Turns what the Kubernetes API reports, or fails to report, into the plan of a shutdown.
 
-use super::cause::{Cause, Leave, ShutdownMode, choose_mode};
+use super::cause::{Cause, ShutdownMode, choose_mode};
 use super::timing::ApiTimeout;
 use crate::view::ServerAddrs;
 use crate::volume::PersistedState;
+use convene_pod::Leave;
 use k8s_openapi::api::core::v1::Pod;
 use std::time::Duration;
 

@@ -79,7 +79,6 @@ pub fn status(leader: Option<usize>, raft: &Raft) -> PeerStatus {
         raft_peers: peers.iter().map(raft::ConfigPeer::socket).collect(),
         servers: Some(peers.iter().map(listed).collect()),
         is_token_unknown: false,
-        refuses_reads: false,
         last_log: known_position(raft.last_log_position()),
     })
 }

@@ -165,6 +165,37 @@ fn server_that_left_or_lost_its_disk_first_applies_a_long_log() {
 
 #[test]
 #[ignore = "needs consul"]
+fn empty_server_that_starts_before_its_peers_first_applies_their_log() {
+    let mut cluster = Cluster::form(3, &json!({}));
+    cluster.kill_all();
+    cluster.servers[1].wipe();
+    cluster.hold_limit();
+    assert_eq!(logged_values(&cluster.servers[1], "rule"), ["Bootstrap"]);
+    cluster.start(0);
+    cluster.start(2);
+    let server = &cluster.servers[1];
+    server.until("the KV entry", || {
+        let status = server.agent().status("/v1/kv/old?stale")?;
+        assert_ne!(status, 404);
+        (status == 200).then_some(())
+    });
+    assert_eq!(triggers(server), ["Applied"]);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn server_behind_a_wrapper_gets_the_limit_and_the_wrapper_runs_once() {
+    let mut cluster = Cluster::form(1, &json!({}));
+    put_on_all(&cluster.servers, "last", "x");
+    cluster.kill_all();
+    let runs = cluster.servers[0].file("runs");
+    cluster.use_wrapper("start.sh", &format!("echo $2 >>{}\n\"$@\"", runs.display()));
+    start_under_reads(&mut cluster, &[0]);
+    assert_eq!(fs::read_to_string(runs).unwrap(), "agent\n");
+}
+
+#[test]
+#[ignore = "needs consul"]
 fn servers_first_apply_a_long_log_after_a_full_stop() {
     for numbers in [&[0, 1, 2][..], &[0]] {
         let mut cluster = Cluster::form(numbers.len(), &json!({}));

@@ -1,12 +1,15 @@
 //! When and how the limit ends.
 
 use super::*;
-use crate::consul::run::degraded::probe;
+use crate::consul::run::degraded::{PROBE_PORT, probe};
 use crate::consul::run::pods::node_id;
 use nix::sys::signal::Signal;
 use reqwest::Method;
+use std::net::SocketAddr;
 use support::deadline::BoundedOutput;
-use support::local_cluster::until_ready;
+use support::http::request;
+use support::local_cluster::{create_certificates, until_ready};
+use support::stateful_set::{formed, start};
 use support::subcommands::init;
 
 /// Restarts the cluster so that the reloads of the second server fail, and makes that the leader.
@@ -65,36 +68,118 @@ fn failed_reload_costs_the_leadership_and_readiness_but_never_restarts_a_followe
 
 #[test]
 #[ignore = "needs consul"]
-fn leader_whose_reload_fails_is_restarted_if_it_may_not_transfer_leadership() {
+fn leader_whose_reload_fails_is_not_restarted_if_it_may_not_transfer_leadership() {
     let mut config = slow_elections();
     config["acl"] = acls();
     let mut cluster = Cluster::form(3, &config);
     elect_server_whose_reload_fails(&mut cluster);
-    cluster.servers[1].until_logged("AgentRestarted");
-    until_another_server_leads(&cluster);
+    let server = &cluster.servers[1];
+    // The first warning is about the transfer, and the second one follows 20 s after the request.
+    server.until("two warnings", || {
+        (server.count("ReadsRefused") >= 2).then_some(())
+    });
+    assert_eq!(server.count("AgentRestarted"), 0);
+}
+
+/// The control starts later, so its timeout proves that the other server's would have expired.
+#[test]
+#[ignore = "needs consul"]
+fn limit_times_out_only_if_convene_cannot_tell_the_servers_state() {
+    let mut cluster = Cluster::form(3, &json!({}));
+    let mut control = Cluster::form(1, &json!({}));
+    cluster.hold_limit();
+    until_first_query(&cluster.servers[1]);
+    control.kill_all();
+    let closed_port = format!("{}:8599", control.servers[0].ip);
+    control.servers[0].set("CONSUL_HTTP_ADDR", &closed_port);
+    control.start(0);
+    until_read_status(&control.servers[0], 200);
+    assert_eq!(triggers(&control.servers[0]), ["Timeout"]);
+    assert_eq!(triggers(&cluster.servers[1]), [""; 0]);
+
+    cluster.start(0);
+    until_read_status(&cluster.servers[1], 200);
+    assert_eq!(triggers(&cluster.servers[1]), ["Applied"]);
 }
 
 #[test]
 #[ignore = "needs consul"]
-fn server_without_a_leader_accepts_reads_after_the_timeout() {
-    let mut cluster = Cluster::form(3, &json!({}));
-    cluster.hold_limit();
+fn limit_times_out_if_convene_cannot_query_the_leaders_index() {
+    let directory = tempfile::tempdir().unwrap();
+    create_certificates(&consul_binary(), directory.path());
+    let file = |name: &str| directory.path().join(name);
+    let tls = json!({"tls": {"internal_rpc": {
+        "ca_file": file("consul-agent-ca.pem"),
+        "cert_file": file("dc1-server-consul-0.pem"),
+        "key_file": file("dc1-server-consul-0-key.pem"),
+        "verify_incoming": true,
+        "verify_outgoing": true,
+    }}, "performance": {"raft_multiplier": 5}});
+    let mut cluster = Cluster::form(3, &tls);
+    // Only the agent gets the certificates.
+    cluster.servers[1].kill();
+    cluster.configure(1, &slow_elections());
+    let hidden = cluster.servers[1].file("tls.json");
+    fs::write(&hidden, tls.to_string()).unwrap();
+    let script = format!("exec \"$@\" -config-file={}", hidden.display());
+    cluster.use_wrapper("start.sh", &script);
+    cluster.start(1);
     until_read_status(&cluster.servers[1], 200);
     assert_eq!(triggers(&cluster.servers[1]), ["Timeout"]);
 }
 
-#[test]
-#[ignore = "needs consul"]
-fn shutdown_lifts_the_limit() {
-    let mut cluster = Cluster::form(3, &json!({}));
-    cluster.hold_limit();
-    let server = &cluster.servers[1];
+fn until_first_query(server: &LocalServer) {
     server.until("convene's first query", || {
         probe(server, "/ready").filter(|(_, reason)| reason == "NoLeader")
     });
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn shutdown_keeps_the_limit_until_the_log_is_applied() {
+    let consul = consul_binary();
+    let (kubernetes, mut servers) = formed(&consul, "600s");
+    servers.iter_mut().for_each(LocalServer::kill);
+    let [stopping, peer, _] = &mut servers;
+    with_probes(stopping.set("CONVENE_LEAVE", "always"));
+    start(stopping, &consul);
+    until_first_query(stopping);
+    // The shutdown retries a throttled request for most of the grace period.
+    kubernetes.fail("GET", "pods", 429);
+    stopping.signal(Signal::SIGTERM);
+    stopping.until("the shutdown", || {
+        let address = SocketAddr::new(stopping.ip, PROBE_PORT);
+        let (_, metrics) = request(address, "GET", "/metrics", "")?;
+        metrics.contains(r#"phase="stopping"} 1"#).then_some(())
+    });
+    assert_eq!(triggers(stopping), [""; 0]);
+
+    peer.run_plain(&consul, &["-server", &format!("-node={}", peer.name)]);
+    until_read_status(stopping, 200);
+    assert_eq!(triggers(stopping), ["Applied"]);
+}
+
+/// The server elects itself and applies its log while its leave is draining.
+#[test]
+#[ignore = "needs consul"]
+fn agent_that_was_told_to_leave_gets_no_reload() {
+    let mut cluster = Cluster::form(1, &json!({}));
+    cluster.kill_all();
+    let performance = json!({"raft_multiplier": 10, "leave_drain_time": "600s"});
+    let config = json!({"leave_on_terminate": true, "performance": performance});
+    cluster.configure(0, &config);
+    cluster.servers[0].set("CONVENE_GRACE_PERIOD", "600s");
+    cluster.start(0);
+    let server = &cluster.servers[0];
+    until_first_query(server);
     server.signal(Signal::SIGTERM);
-    assert_eq!(cluster.servers[1].wait_for_exit(), 0);
-    assert_eq!(triggers(&cluster.servers[1]), ["Shutdown"]);
+    // A lift first deletes the file, so the second deletion shows that the first lift has ended.
+    let file = server.data.join(LIMIT_FILE);
+    for _ in 0..2 {
+        fs::write(&file, "{}").unwrap();
+        server.until("a lift", || (!file.exists()).then_some(()));
+        assert_eq!(triggers(server), [""; 0]);
+    }
 }
 
 #[test]
@@ -160,7 +245,7 @@ fn server_becomes_ready_although_convene_cannot_use_its_rpc_port() {
     let mut cluster = Cluster::form(1, &json!({}));
     cluster.kill_all();
     // convene does not see this flag, so it queries a closed port.
-    cluster.use_entrypoint("[ \"$2\" = version ] || set -- \"$@\" -server-port=8333\nexec \"$@\"");
+    cluster.use_entrypoint("exec \"$@\" -server-port=8333");
     cluster.start(0);
     let server = &cluster.servers[0];
     until_read_status(server, 200);

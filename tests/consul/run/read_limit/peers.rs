@@ -48,7 +48,7 @@ fn limited_leader_is_joined_only_in_the_same_datacenter() {
 
 #[test]
 #[ignore = "needs consul"]
-fn empty_server_votes_only_once_the_survivor_accepts_reads() {
+fn empty_server_votes_although_the_survivor_refuses_reads() {
     let [mut survivor, mut lost] = ["survivor", "lost"].map(LocalServer::new);
     start_plain(&mut survivor, -1, &["-bootstrap-expect=2"]);
     let options = [
@@ -63,9 +63,8 @@ fn empty_server_votes_only_once_the_survivor_accepts_reads() {
     survivor.until_no_leader();
     set_read_rate(&survivor, 0);
     start(&mut lost, &consul_binary(), &options);
-    lost.until_logged("NoLeader");
-    assert_eq!(logged_values(&lost, "rule"), [""; 0]);
-
+    until_voters(&lost, 2);
+    survivor.until_leader();
     set_read_rate(&survivor, -1);
     lost.until_key("old");
     assert_eq!(logged_values(&lost, "rule"), ["Vote"]);
@@ -73,22 +72,13 @@ fn empty_server_votes_only_once_the_survivor_accepts_reads() {
 
 #[test]
 #[ignore = "needs consul"]
-fn crashed_leader_lets_the_others_elect_a_leader_first() {
-    let mut cluster = Cluster::form(3, &slow_elections());
-    // On a busy machine, the election can be over before the server has queried its peers.
-    support::wait::until("a start during the election", || {
-        sort_leader_first(&mut cluster.servers);
-        cluster.servers[0].kill();
-        cluster.start(0);
-        cluster.servers[0].until_logged("Ready");
-        cluster.servers[0].logged("ElectionPending")
-    });
-
-    // Next to a leader, a server does not wait.
-    sort_leader_first(&mut cluster.servers);
-    cluster.servers[1].kill();
-    cluster.start(1);
-    cluster.servers[1].until_logged("Ready");
-    let reasons = logged_values(&cluster.servers[1], "reason");
-    assert!(!reasons.iter().any(|reason| reason == "ElectionPending"));
+fn restarted_survivor_of_two_heals_with_an_empty_server() {
+    let mut cluster = Cluster::form(2, &json!({}));
+    cluster.hold_limit();
+    cluster.servers[0].wipe();
+    cluster.start(0);
+    for server in &cluster.servers {
+        server.until_key("old");
+    }
+    assert_eq!(logged_values(&cluster.servers[0], "rule"), ["Vote"]);
 }

@@ -1,6 +1,7 @@
 //! The starts that must not get the limit.
 
 use super::*;
+use support::stateful_set::{installed, start};
 use support::subcommands::recover;
 
 /// Waits until the agent accepts reads, and asserts that it has never had the limit.
@@ -12,20 +13,25 @@ fn assert_unlimited(server: &LocalServer) {
 
 #[test]
 #[ignore = "needs consul"]
-fn new_cluster_client_and_opt_out_get_neither_the_limit_nor_a_warning() {
+fn new_cluster_client_opt_out_and_host_get_neither_the_limit_nor_a_warning() {
     let mut cluster = Cluster::form(1, &json!({}));
     assert_unlimited(&cluster.servers[0]);
 
     let mut client = LocalServer::new("client");
     let join = format!("-retry-join={}", cluster.servers[0].ip);
-    let command = client.consul(&consul_binary(), &[&join]);
+    let command = client
+        .set(VARIABLE, "true")
+        .consul(&consul_binary(), &[&join]);
     client.run(&[], &command);
     assert_unlimited(&client);
 
-    cluster.kill_all();
-    cluster.servers[0].set(VARIABLE, "false");
-    cluster.start(0);
-    assert_unlimited(&cluster.servers[0]);
+    // An empty variable counts as unset, and this server runs outside Kubernetes.
+    for value in ["", "false"] {
+        cluster.kill_all();
+        cluster.servers[0].set(VARIABLE, value);
+        cluster.start(0);
+        assert_unlimited(&cluster.servers[0]);
+    }
     for agent in [&cluster.servers[0], &client] {
         assert_eq!(agent.count("ReadLimitSkipped"), 0);
     }
@@ -63,23 +69,13 @@ fn limit_is_not_set_if_it_could_do_harm() {
         write_script(&path, &format!("#!/bin/sh\n{text}\n"));
         vec![path.display().to_string()]
     };
-    let entrypoint = |directory: &str, version: &str| {
-        let text = format!("if [ \"$2\" = version ]; then {version}; else exec \"$@\"; fi");
-        script(&format!("{directory}/docker-entrypoint.sh"), &text)
-    };
     let consul_script = script("consul.sh", &format!("exec {} \"$@\"", consul[0]));
     let through_script = [&consul_script, &consul[1..]].concat();
     let after = |first: Vec<String>, command: &[String]| [&first, command].concat();
     let with_flag = |flag: &str| [&consul[..], &[flag.to_owned()]].concat();
     let cases = [
         ("Wrapper", through_script.clone()),
-        ("Wrapper", after(vec!["env".to_owned()], &consul)),
-        ("Wrapper", after(entrypoint("a", "\"$@\""), &through_script)),
-        (
-            "Version",
-            after(entrypoint("b", "echo Consul v1.14.9"), &consul),
-        ),
-        ("Version", after(entrypoint("c", "exit 1"), &consul)),
+        ("Wrapper", after(vec!["env".to_owned()], &through_script)),
         (
             "RequestLimits",
             with_flag(r#"-hcl=limits { request_limits { mode = "disabled" } }"#),
@@ -119,6 +115,55 @@ fn limit_is_not_set_if_it_could_do_harm() {
     assert_unlimited(&cluster.servers[0]);
     let obstacles = logged_values(&cluster.servers[0], "obstacle");
     assert_eq!(obstacles, ["NotSupervised"]);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn only_a_version_that_is_known_to_be_too_old_rules_the_limit_out() {
+    let mut cluster = Cluster::form(1, &json!({}));
+    let mut command = cluster.command(0);
+    cluster.use_entrypoint(&format!("exec {} \"$@\"", command[0]));
+    command[0] = cluster.entrypoint.clone().unwrap();
+    // convene asks the `consul` on its PATH, which the real entrypoint would run.
+    let server = &mut cluster.servers[0];
+    let (on_path, path) = (server.file("consul"), std::env::var("PATH").unwrap());
+    let config_dir = server.file("scratch").display().to_string();
+    server.set("CONSUL_CONFIG_DIR", &config_dir);
+    server.set("PATH", &format!("{}:{path}", server.file("").display()));
+    for (script, obstacles) in [("echo Consul v1.14.9", &["Version"][..]), ("exit 1", &[])] {
+        cluster.kill_all();
+        write_script(&on_path, &format!("#!/bin/sh\n{script}\n"));
+        cluster.run(0, &command);
+        let server = &cluster.servers[0];
+        until_read_status(server, 200);
+        assert_eq!(logged_values(server, "obstacle"), obstacles);
+        assert_eq!(triggers(server).is_empty(), !obstacles.is_empty());
+    }
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn seed_script_in_the_pod_rules_out_only_the_default() {
+    const SEED: &str = "consul kv get quota || consul kv put quota 10";
+    let (kubernetes, [mut server]) = installed("30s");
+    start(&mut server, &consul_binary());
+    server.until_logged("Ready");
+    let key = format!("pods/{}", server.name);
+    let agent = json!({"name": "consul", "image": "hashicorp/consul"});
+    for (script, setting, is_limited) in [
+        ("consul kv get quota", "", true),
+        (SEED, "", false),
+        (SEED, "true", true),
+    ] {
+        server.kill();
+        let sidecar = json!({"name": "defaults", "command": ["sh", "-c", script]});
+        kubernetes.apply(&key, json!({"spec": {"containers": [agent, sidecar]}}));
+        start(server.set(VARIABLE, setting), &consul_binary());
+        until_read_status(&server, 200);
+        assert_eq!(triggers(&server) == ["Applied"], is_limited, "{script}");
+        let obstacles = logged_values(&server, "obstacle");
+        assert_eq!(obstacles == ["SeedScript"], !is_limited, "{script}");
+    }
 }
 
 #[test]

@@ -52,6 +52,19 @@ impl RunningAgent {
         Some(command.ok()?.config)
     }
 
+    /// Whether the agent persists its tokens only because of one occurrence of `flag`. `None` if a
+    /// part of its config cannot be read.
+    pub fn persists_tokens_only_by(&self, flag: &str) -> Option<bool> {
+        let mut words = self.words.clone();
+        if let Some(index) = words.iter().position(|word| word == flag) {
+            words.remove(index);
+        }
+        let (_, without) =
+            AgentCommand::parse_running_command(words, self.command.directory.clone())?;
+        (self.command.read_errors.is_empty() && without.read_errors.is_empty())
+            .then(|| self.command.config.persists_tokens() && !without.config.persists_tokens())
+    }
+
     /// Whether this server leaves the cluster on SIGINT.
     pub fn leaves_on_interrupt(&self) -> bool {
         self.all_settings()

@@ -1,32 +1,26 @@
 //! Whether this server still has the [read limit](crate::start::read_limit) that it started with.
 
-use crate::monitor::readiness::FsmSample;
+use crate::monitor::catch_up::CatchUp;
 use crate::tracking::Streak;
-use std::net::SocketAddr;
 use std::time::Duration;
-
-/// How long the FSM may take for its last batch of entries, which no statistic shows.
-const LAST_BATCH_TIME: Duration = Duration::from_millis(100);
-/// The same after a backlog, when batches are full. One with 64 transactions takes over 100 ms.
-const LAST_FULL_BATCH_TIME: Duration = Duration::from_millis(500);
 
 /// The limit is *set* at the start, and *lifting* from the first reload that convene requests. It
 /// is off once the server then accepts a read.
 #[derive(Default)]
 pub struct ReadLimit {
+    pub catch_up: CatchUp,
     phase: Phase,
     set_at: Duration,
-    /// When the agent first responded. Before that, a SIGHUP could terminate it.
-    responded_at: Option<Duration>,
-    /// The leader, and its last log index when the agent first reported it.
-    target: Option<(SocketAddr, u64)>,
-    /// Whether batches of entries have queued up before the FSM.
-    had_backlog: bool,
+    /// See [`Self::unknown_since`].
+    unknown_since: Option<Duration>,
     progress: LogProgress,
     /// The server refuses reads, although convene has requested a reload.
     refusing_after_reload: Streak,
     /// The same, and the server is the leader.
     refusing_as_leader: Streak,
+    has_tried_transfer: bool,
+    lifted_at: Option<Duration>,
+    persistence: TokenPersistence,
 }
 
 #[derive(Default, Clone, Copy, PartialEq, Eq)]
@@ -40,12 +34,29 @@ enum Phase {
 /// Whether the server has applied the leader's log.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub enum LogProgress {
-    /// Also after a timeout, because replaying a log makes the agent slow.
+    /// The agent did not respond, or convene could not get the leader's last index.
     #[default]
-    NotApplied,
+    Unknown,
+    Behind,
     Applied,
     /// The agent does not reveal its applied index, for example because ACLs deny the request.
     Hidden,
+}
+
+/// Why an agent with the limit persists the tokens that are set through its API.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub enum TokenPersistence {
+    /// convene has added no flag for it.
+    #[default]
+    Unchanged,
+    /// convene has added its flag, and has not inspected the running agent yet.
+    Unchecked,
+    /// Only convene's flag turns it on.
+    Forced,
+    /// The user's config turns it on too, or a wrapper has overridden the flag.
+    Configured,
+    /// convene could not read all config files of the running agent.
+    Unknown,
 }
 
 /// How the server responded to a read on its server port.
@@ -57,8 +68,9 @@ pub enum ReadResponse {
 
 impl ReadLimit {
     /// The state for an agent that starts with the limit.
-    pub(super) fn set(now: Duration) -> Self {
+    pub(super) fn set(now: Duration, persistence: TokenPersistence) -> Self {
         Self {
+            persistence,
             phase: Phase::Set,
             set_at: now,
             ..Self::default()
@@ -78,29 +90,27 @@ impl ReadLimit {
         self.set_at
     }
 
-    /// When the agent first responded, if it has.
-    pub fn responded_at(&self) -> Option<Duration> {
-        self.responded_at
+    /// When the agent last showed that it has not applied its log, or else when it first responded.
+    /// `None` until then, when a SIGHUP could still terminate it.
+    pub fn unknown_since(&self) -> Option<Duration> {
+        self.unknown_since
+    }
+
+    /// When the server first accepted a read after the reload.
+    pub fn lifted_at(&self) -> Option<Duration> {
+        self.lifted_at
+    }
+
+    pub fn persistence(&self) -> TokenPersistence {
+        self.persistence
+    }
+
+    pub fn has_tried_transfer(&self) -> bool {
+        self.has_tried_transfer
     }
 
     pub fn progress(&self) -> LogProgress {
         self.progress
-    }
-
-    /// The index that the server must apply under this leader, if it is known yet. It stays fixed,
-    /// because the leader's log keeps growing.
-    pub fn target_index(&self, leader: SocketAddr) -> Option<u64> {
-        let (target_leader, index) = self.target?;
-        (target_leader == leader).then_some(index)
-    }
-
-    /// The delay between the two samples that show whether the log is applied.
-    pub fn sample_interval(&self) -> Duration {
-        if self.had_backlog {
-            LAST_FULL_BATCH_TIME
-        } else {
-            LAST_BATCH_TIME
-        }
     }
 
     pub fn is_refusing_after_reload(&self) -> bool {
@@ -115,16 +125,24 @@ impl ReadLimit {
         self.refusing_as_leader.duration()
     }
 
-    pub fn record_target(&mut self, leader: SocketAddr, index: u64) {
-        self.target = Some((leader, index));
+    pub fn record_persistence(&mut self, persistence: TokenPersistence) {
+        self.persistence = persistence;
     }
 
-    pub fn record_sample(&mut self, sample: FsmSample) {
-        self.had_backlog |= sample.has_backlog();
+    pub fn record_transfer_attempt(&mut self) {
+        self.has_tried_transfer = true;
     }
 
-    pub fn record_progress(&mut self, progress: LogProgress) {
+    pub(super) fn record_progress(&mut self, now: Duration, progress: LogProgress) {
         self.progress = progress;
+        if progress == LogProgress::Behind {
+            self.unknown_since = Some(now);
+        }
+    }
+
+    pub(super) fn record_no_leader(&mut self, now: Duration) {
+        self.catch_up.clear_target();
+        self.record_progress(now, LogProgress::Behind);
     }
 
     pub fn record_reload_request(&mut self) {
@@ -134,7 +152,7 @@ impl ReadLimit {
     }
 
     pub(super) fn record_response(&mut self, now: Duration) {
-        self.responded_at.get_or_insert(now);
+        self.unknown_since.get_or_insert(now);
     }
 
     /// A read counts only after a reload request. Until then the limit's file exists, so it must
@@ -150,6 +168,7 @@ impl ReadLimit {
             .observe(now, is_refused && is_leader);
         if !is_refused {
             self.phase = Phase::Off;
+            self.lifted_at = Some(now);
         }
     }
 }

@@ -53,7 +53,7 @@ const SCENARIOS: [(Repair, Timeline, StateSetup); 8] = [
 
 fn refuse_reads_as_leader(state: &mut MonitorState) {
     if !state.read_limit.is_active() {
-        state.record_read_limit();
+        state.record_read_limit(Default::default());
         state.read_limit.record_reload_request();
     }
     state.record_leader(LeaderStatus::Leader(at(0)), None);

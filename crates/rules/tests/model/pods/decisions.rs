@@ -163,7 +163,6 @@ impl PodWorld {
             raft_peers: raft.peers().iter().map(RaftPeer::socket).collect(),
             servers: reports_servers.then(|| raft.peers().iter().map(listed).collect()),
             is_token_unknown: false,
-            refuses_reads: false,
             last_log: known_position(raft.last_log_position()),
         }
     }

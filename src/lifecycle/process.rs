@@ -35,7 +35,7 @@ const SIGNALS: [Signal; 9] = {
 /// variable stops that second convene from preparing the agent again.
 pub const PREPARED_ENV_VAR: &str = "PREPARED_BY_CONVENE";
 
-/// The environment variable that marks an agent as using the [stand-in API](super::stand_in), which
+/// The environment variable that marks an agent as using the [stand-in API](super::run::stand_in), which
 /// keeps it from dropping Raft log entries at startup.
 pub const STAND_IN_ENV_VAR: &str = "STAND_IN_BY_CONVENE";
 
@@ -44,7 +44,7 @@ pub const AGENT_ARGV0: &str = "convene-agent";
 /// The environment variable and value that keep the agent in its process group, so that
 /// [`Process::kill`] reaches it. The entrypoint of Consul's image runs under `dumb-init`, which
 /// would otherwise start a new session.
-pub(super) const KEEP_PROCESS_GROUP: (&str, &str) = ("DUMB_INIT_SETSID", "0");
+const KEEP_PROCESS_GROUP: (&str, &str) = ("DUMB_INIT_SETSID", "0");
 /// The environment variable in which systemd passes the socket for a `Type=notify` service.
 const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 /// The environment variables that point Consul's API client to files.

@@ -1,4 +1,4 @@
-//! Determines the user that the agent will run as, for a command without a wrapper.
+//! Determines the user that the agent will run as.
 
 use crate::volume::DataDir;
 use convene_consul::config::command::AgentCommand;
@@ -17,12 +17,13 @@ pub struct AgentUser {
 }
 
 impl AgentUser {
-    /// The agent runs as convene's user, unless the entrypoint of Consul's image switches from root.
+    /// The agent runs as convene's user, unless that is root, and a wrapper or the entrypoint of
+    /// Consul's image may switch to another one.
     pub fn of(command: &AgentCommand, data: &DataDir) -> Self {
-        let switches_user = geteuid().is_root()
-            && command.words.first().is_some_and(is_entrypoint)
-            && env::var_os("CONSUL_DISABLE_PERM_MGMT").is_none();
-        if !switches_user {
+        let may_switch_user = command.wrapper_word_count() > 0
+            || command.words.first().is_some_and(is_entrypoint)
+                && env::var_os("CONSUL_DISABLE_PERM_MGMT").is_none();
+        if !geteuid().is_root() || !may_switch_user {
             return Self {
                 id: Some(geteuid()),
                 accepts_signals: true,
