@@ -211,9 +211,13 @@ impl DataDir {
 
     /// Whether the state file was written or touched within the last `max_age`.
     pub fn state_is_recent(&self, max_age: Duration) -> bool {
-        let modified_at =
-            fs::metadata(self.path.join(STATE)).and_then(|metadata| metadata.modified());
-        modified_at.is_ok_and(|modified_at| modified_at.elapsed().is_ok_and(|age| age < max_age))
+        self.modified(STATE)
+            .is_some_and(|modified_at| modified_at.elapsed().is_ok_and(|age| age < max_age))
+    }
+
+    /// Returns a file's modification time. `None` if it is missing or cannot be read.
+    pub fn modified(&self, name: &str) -> Option<SystemTime> {
+        fs::metadata(self.path.join(name)).ok()?.modified().ok()
     }
 
     pub fn write_state(&self, state: &PersistedState) -> Result<(), Error> {

@@ -35,7 +35,7 @@ use queries::AgentObserver;
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::{Arc, MutexGuard};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use tokio::time::sleep;
 use tracing::warn;
 
@@ -53,6 +53,8 @@ pub struct Monitor {
     pub probe_port: Option<u16>,
     /// The agent's recovery token while it has the read limit, if it has ACLs.
     pub recovery_token: Option<Secret>,
+    /// The modification time of any `acl-tokens.json` at a start with the read limit.
+    pub old_tokens_modified: Option<SystemTime>,
 }
 
 impl Monitor {

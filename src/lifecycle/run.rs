@@ -123,6 +123,7 @@ pub async fn run(
         worker,
         probe_port: options.probe_port.map(|probe_port| probe_port.port),
         recovery_token: None,
+        old_tokens_modified: None,
     };
     let probes = Probes::start(
         options.probe_port,
@@ -197,6 +198,7 @@ async fn run_once(
         first_argv.splice(command.words.len()..command.words.len(), limit.flags);
         monitor.state().record_read_limit(limit.persistence);
         monitor.recovery_token = limit.recovery_token;
+        monitor.old_tokens_modified = limit.old_tokens_modified;
     }
     let launch = stand_in.as_ref().map_or(Launch::Prepared, StandIn::launch);
     // `stand_in` serves requests until it is dropped, so it too must live as long as the agent.

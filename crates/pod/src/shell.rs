@@ -144,6 +144,12 @@ pub fn split(script: &str) -> Vec<Command> {
     Scanner::new(script).finish().commands
 }
 
+/// Returns the text of a script's here-documents, each with its closing delimiter.
+pub(crate) fn here_documents(script: &str) -> impl Iterator<Item = &str> {
+    let documents = Scanner::new(script).finish().documents;
+    documents.into_iter().filter_map(|span| script.get(span))
+}
+
 /// Blanks out a script's comments, and the words that are not [active](Command::active_words). Line
 /// numbers and here-documents stay. This also removes the `#` comments of a config file.
 pub fn active_text(script: &str) -> String {

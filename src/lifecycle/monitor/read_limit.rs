@@ -1,6 +1,7 @@
 //! Watches a server that has the [read limit](convene_rules::start::read_limit), and lifts it.
 
 use super::Monitor;
+use crate::lifecycle::context::Context;
 use crate::lifecycle::observe::catch_up::{leader_last_index, measure};
 use crate::volume::READ_LIMIT;
 use convene_consul::config::command::RunningAgent;
@@ -20,6 +21,15 @@ use tracing::{info, warn};
 
 /// How long an agent without many services takes for a reload.
 const RELOAD_TIME: Duration = Duration::from_millis(50);
+
+/// The result of [`prepare_reload`].
+enum Preparation {
+    /// Holds the agent's own process, if convene can see it. That may not be convene's child, which
+    /// is then a wrapper without `exec`, and would die of a SIGHUP.
+    Done(Option<Pid>),
+    /// A wrapper has not started the agent yet.
+    NoAgent,
+}
 
 /// Records whether the server has applied the leader's log. Unlike the readiness check, this also
 /// works for a non-voter, and never settles for entries that were only received.
@@ -83,24 +93,30 @@ async fn with_any_token<T>(
 /// Lifts the limit of a running server, or repeats the request.
 pub async fn lift(monitor: &Monitor) {
     let trigger = lift_trigger(&monitor.state());
-    let agent = prepare_reload(monitor).await;
+    let this = monitor.clone();
+    let job = async move |context: &Context| prepare_reload(&this, context);
+    let Preparation::Done(agent) = monitor.worker.concurrent().run(job).await else {
+        return monitor.state().record_agent_missing();
+    };
     request_reload(monitor, agent, trigger).await;
     // Readiness waits for the result, so don't leave it to the next poll.
     sleep(RELOAD_TIME).await;
     query(monitor).await;
 }
 
-/// Deletes the limit's file, and returns the agent's own process. That may not be convene's child,
-/// which is then an entrypoint without `exec`, and would die of a SIGHUP.
-async fn prepare_reload(monitor: &Monitor) -> Option<Pid> {
-    let worker = monitor.worker.concurrent();
-    let job = worker.run(async |context| {
-        if let Err(error) = context.data.delete_file(READ_LIMIT) {
-            warn!(reason = %Reason::VolumeNotWritable, "{}", error_chain(&error));
-        }
-        RunningAgent::find_descendant(&context.data.path).map(|agent| agent.pid)
-    });
-    job.await
+/// Deletes the files that the reload must not load.
+fn prepare_reload(monitor: &Monitor, context: &Context) -> Preparation {
+    let agent = RunningAgent::find_descendant(&context.data.path);
+    if agent.is_none() && monitor.state().read_limit.unknown_since().is_none() {
+        return Preparation::NoAgent;
+    }
+    if let Err(error) = context.data.delete_file(READ_LIMIT) {
+        warn!(reason = %Reason::VolumeNotWritable, "{}", error_chain(&error));
+    }
+    if let Some(agent) = &agent {
+        monitor.remove_old_tokens(context, agent);
+    }
+    Preparation::Done(agent.map(|agent| agent.pid))
 }
 
 /// Prefers a signal, which needs neither a token nor a working API. It fails without `CAP_KILL` if
@@ -116,8 +132,8 @@ async fn request_reload(monitor: &Monitor, agent: Option<Pid>, trigger: Option<L
     }
     if let Err(error) = with_any_token(monitor, AgentClient::reload).await {
         info!(%error, "could not request a config reload through the agent's API");
-        // The supervisor forwards the signal to its child, if that is still running.
-        if !is_agent_stopping() {
+        // The supervisor forwards the signal to its child, but a wrapper could die of it.
+        if !is_agent_stopping() && !monitor.context.config.is_started_indirectly() {
             let _ = raise(Signal::SIGHUP);
         }
     }

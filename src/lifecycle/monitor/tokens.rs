@@ -19,6 +19,19 @@ impl Monitor {
         }
     }
 
+    /// Removes a file that predates this start, and that the agent has loaded only because of
+    /// convene's flag. The reload then restores the tokens of the config. A file that a hook has
+    /// written since stays.
+    pub(super) fn remove_old_tokens(&self, context: &Context, agent: &RunningAgent) {
+        if self.old_tokens_modified.is_some()
+            && agent.persists_tokens_only_by(PERSIST_TOKENS) == Some(true)
+            && context.data.modified(ACL_TOKENS) == self.old_tokens_modified
+            && let Err(error) = context.data.delete_file(ACL_TOKENS)
+        {
+            warn!(reason = %Reason::VolumeNotWritable, "{}", error_chain(&error));
+        }
+    }
+
     fn try_check_persisted_tokens(&self, context: &Context) -> Result<(), volume::Error> {
         let data = &context.data;
         let previous = self.state().read_limit.persistence();

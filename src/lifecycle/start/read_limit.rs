@@ -24,7 +24,7 @@ use convene_rules::start::{StartFacts, StartPlan};
 use serde_json::{Value, json};
 use std::ffi::{OsStr, OsString};
 use std::process::Stdio;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use tokio::process::Command;
 use tokio::time::timeout;
 use tracing::{info, warn};
@@ -50,6 +50,8 @@ pub struct WrittenLimit {
     /// With ACLs, a token that the agent accepts before it has applied its log.
     pub recovery_token: Option<Secret>,
     pub persistence: TokenPersistence,
+    /// The modification time of any [`ACL_TOKENS`] that the agent will find.
+    pub old_tokens_modified: Option<SystemTime>,
 }
 
 /// Why a server starts without the limit.
@@ -193,6 +195,7 @@ fn write(context: &Context, command: &AgentCommand) -> Result<WrittenLimit, Skip
         flags,
         recovery_token,
         persistence,
+        old_tokens_modified: data.modified(ACL_TOKENS),
     })
 }
 

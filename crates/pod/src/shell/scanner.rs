@@ -17,6 +17,8 @@ pub struct Scan {
     pub commands: Vec<Command>,
     /// The position of each comment.
     pub comments: Vec<Range<usize>>,
+    /// The position of each here-document's lines.
+    pub documents: Vec<Range<usize>>,
     /// Whether a quote or a substitution is still open at the end, or the nesting is too deep.
     pub is_unterminated: bool,
 }
@@ -39,6 +41,7 @@ pub struct Scanner<'a> {
     latest: usize,
     /// The delimiters of the here-documents that start on the next line.
     here_documents: Vec<String>,
+    documents: Vec<Range<usize>>,
     comments: Vec<Range<usize>>,
 }
 
@@ -62,6 +65,7 @@ impl<'a> Scanner<'a> {
         Scan {
             commands: self.commands,
             comments: self.comments,
+            documents: self.documents,
             is_unterminated: self.is_unterminated,
         }
     }
@@ -249,6 +253,7 @@ impl<'a> Scanner<'a> {
 
     fn skip_here_documents(&mut self) {
         for delimiter in take(&mut self.here_documents) {
+            let start = self.offset();
             while !self.rest.is_empty() {
                 let (line, rest) = self.rest.split_once('\n').unwrap_or((self.rest, ""));
                 self.rest = rest;
@@ -256,6 +261,7 @@ impl<'a> Scanner<'a> {
                     break;
                 }
             }
+            self.documents.push(start..self.offset());
         }
     }
 

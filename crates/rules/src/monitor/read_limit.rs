@@ -114,7 +114,8 @@ pub fn may_remove_tokens(state: &MonitorState) -> bool {
 pub(super) fn warning(state: &MonitorState) -> Option<Failure> {
     let message = "this server still refuses reads, because Consul has not reloaded its config. \
                    Search the agent's log for \"Reload config failed\", and correct the config \
-                   before you restart the server";
+                   before you restart the server. If a wrapper deletes a config file after the \
+                   start, set CONVENE_REFUSE_READS_UNTIL_READY=false instead";
     (state.read_limit.refusing_after_reload_for() >= RELOAD_TIMEOUT)
         .then(|| Failure::new(Reason::ReadsRefused, message))
 }

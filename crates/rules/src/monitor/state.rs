@@ -121,6 +121,11 @@ impl MonitorState {
         self.read_limit = ReadLimit::set(self.now, persistence);
     }
 
+    /// Records that a wrapper has not started the agent yet, which postpones the limit's timeout.
+    pub fn record_agent_missing(&mut self) {
+        self.read_limit.record_agent_missing(self.now);
+    }
+
     pub fn record_log_progress(&mut self, progress: LogProgress) {
         self.read_limit.record_progress(self.now, progress);
     }

@@ -128,6 +128,17 @@ fn limit_times_out_if_convene_cannot_query_the_leaders_index() {
     assert_eq!(triggers(&cluster.servers[1]), ["Timeout"]);
 }
 
+#[test]
+#[ignore = "needs consul"]
+fn wrapper_may_take_longer_than_the_timeout_to_start_the_agent() {
+    let mut cluster = Cluster::form(1, &json!({}));
+    cluster.kill_all();
+    cluster.use_wrapper("wait-for.sh", "sleep 155\nexec \"$@\"");
+    cluster.start(0);
+    until_read_status(&cluster.servers[0], 200);
+    assert_eq!(triggers(&cluster.servers[0]), ["Applied"]);
+}
+
 fn until_first_query(server: &LocalServer) {
     server.until("convene's first query", || {
         probe(server, "/ready").filter(|(_, reason)| reason == "NoLeader")

@@ -102,6 +102,17 @@ fn forced_persistence_ends_with_the_limit_unless_the_user_turns_it_on() {
 
 #[test]
 #[ignore = "needs consul"]
+fn file_from_before_the_start_does_not_override_the_config() {
+    let mut acl = acls();
+    acl["tokens"]["default"] = TOKEN.into();
+    let mut cluster = Cluster::form(1, &json!({"acl": acl}));
+    let revoked = json!({"default": RECOVERY_TOKEN}).to_string();
+    fs::write(cluster.servers[0].data.join(TOKENS), revoked).unwrap();
+    assert!(has_default_token(restart(&mut cluster)));
+}
+
+#[test]
+#[ignore = "needs consul"]
 fn record_does_not_outweigh_a_config_that_turns_persistence_on() {
     let mut acl = acls();
     acl["enable_token_persistence"] = true.into();
@@ -142,7 +153,8 @@ fn tokens_stay_if_a_file_of_the_agent_is_unreadable() {
     until_file(server, RECORD, false);
     assert_eq!(logged_values(server, "persistence"), ["Unknown"]);
     cluster.configure(0, &config);
-    assert!(has_default_token(restart(&mut cluster)));
+    cluster.servers[0].set(VARIABLE, "false");
+    assert!(restart(&mut cluster).data.join(TOKENS).exists());
 }
 
 #[test]
@@ -157,6 +169,8 @@ fn token_of_a_hook_survives_the_reload_if_only_a_wrapper_turns_acls_on() {
     cluster.configure(1, &json!({}));
     let script = format!("exec \"$@\" -config-file={}", hidden.display());
     cluster.use_wrapper("start.sh", &script);
+    // The hook replaces a file that an earlier version has left behind.
+    fs::write(cluster.servers[1].data.join(TOKENS), "{}").unwrap();
     cluster.hold_limit();
     cluster.servers[1].token = RECOVERY_TOKEN;
     set_default_token(&cluster.servers[1]);

@@ -10,6 +10,7 @@ use std::time::Duration;
 pub struct ReadLimit {
     pub catch_up: CatchUp,
     phase: Phase,
+    /// When the agent was last known not to have started.
     set_at: Duration,
     /// See [`Self::unknown_since`].
     unknown_since: Option<Duration>,
@@ -138,6 +139,10 @@ impl ReadLimit {
         if progress == LogProgress::Behind {
             self.unknown_since = Some(now);
         }
+    }
+
+    pub(super) fn record_agent_missing(&mut self, now: Duration) {
+        self.set_at = now;
     }
 
     pub(super) fn record_no_leader(&mut self, now: Duration) {

@@ -86,6 +86,11 @@ fn agent_that_never_responds_gets_one_reload() {
     assert!(!is_due(&state, Task::LiftReadLimit));
     state.advance_to(seconds(150));
     assert!(is_due(&state, Task::LiftReadLimit));
+    state.record_agent_missing();
+    state.advance_to(seconds(299));
+    assert!(!is_due(&state, Task::LiftReadLimit));
+    state.advance_to(seconds(300));
+    assert!(is_due(&state, Task::LiftReadLimit));
     state.read_limit.record_reload_request();
     assert!(!is_due(&state, Task::LiftReadLimit));
 }
