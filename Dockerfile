@@ -9,10 +9,10 @@
 
 ARG CONSUL=docker.io/hashicorp/consul:1.22.6
 
-FROM docker.io/library/rust:1.95-slim-bookworm AS build
+FROM docker.io/library/rust:1.100-slim-bookworm AS build
 # cargo-auditable embeds the dependency list in the binary, for the SBOM and vulnerability scanners.
 # It does little work, so optimizing it would only lengthen the build.
-RUN cargo install --locked --debug cargo-auditable@0.7.7
+RUN cargo install --locked --debug cargo-auditable@0.7.8
 WORKDIR /build
 COPY . .
 # The cache mounts keep the compiled dependencies between builds. They are locked because cargo's

@@ -62,7 +62,7 @@ pub async fn dispatch(command: Command) -> Result<ExitCode, Failure> {
         Command::Recover(args) => recover::recover(&args).await,
         #[cfg(feature = "tools")]
         Command::Rescue(args) => rescue::rescue(&args).await,
-        Command::Install { directory } => install::install(&directory),
+        Command::Install { directory } => install::install(&directory).map(|()| ExitCode::SUCCESS),
         Command::Completions { shell } => Ok(completions::completions(shell)),
         Command::Version => Ok(version::version()),
     }

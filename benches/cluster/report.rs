@@ -224,9 +224,8 @@ pub fn missed_targets(runs: &[ClusterRun]) -> Vec<String> {
                 continue;
             };
             let baseline = Summary::new(runs, row, PLAIN_SERVICES);
-            let mut targets = pace
-                .map(|pace| summary.missed(row, pace, baseline.as_ref()))
-                .unwrap_or_default();
+            let mut targets =
+                pace.map_or_default(|pace| summary.missed(row, pace, baseline.as_ref()));
             if EXAMPLES.contains(&setup)
                 && let Some(plain) = Summary::new(runs, row, CHART_SHAPED)
             {

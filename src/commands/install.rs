@@ -5,16 +5,14 @@ use std::fs::{File, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::ExitCode;
 use tempfile::NamedTempFile;
 
-pub(super) fn install(directory: &Path) -> Result<ExitCode, Failure> {
+pub(super) fn install(directory: &Path) -> Result<(), Failure> {
     let target = directory.join("convene");
     copy_current_exe(directory, &target).map_err(|error| {
         let message = format!("could not write {}: {error}", target.display());
         Failure::new(Reason::VolumeNotWritable, message)
-    })?;
-    Ok(ExitCode::SUCCESS)
+    })
 }
 
 /// Copies the running binary to `target` in `directory` atomically.

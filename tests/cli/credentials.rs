@@ -42,7 +42,7 @@ impl Setup {
         let kubernetes = api().serve_with_handler(address, move |api, request| {
             reads.fetch_add(request.path.ends_with(SECRET).into(), SeqCst);
             if request.path.contains("/pods/")
-                && (remaining.fetch_update(SeqCst, SeqCst, |count| count.checked_sub(1))).is_ok()
+                && (remaining.try_update(SeqCst, SeqCst, |count| count.checked_sub(1))).is_ok()
             {
                 return Some((401, json!({"kind": "Status", "code": 401})));
             }

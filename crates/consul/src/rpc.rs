@@ -276,7 +276,7 @@ impl Connection {
     /// Returns the server's Raft peers, like [`super::AgentClient::raft_peers`].
     pub async fn raft_peers(&mut self) -> Result<Vec<SocketAddr>, Error> {
         let peers: Option<Peers> = self.call("Status.Peers", &Arguments::default()).await?;
-        Ok(peers.map(|Peers(peers)| peers).unwrap_or_default())
+        Ok(peers.map_or_default(|Peers(peers)| peers))
     }
 
     /// Returns the Raft peers of the local agent's datacenter, to which a server of another one
@@ -287,7 +287,7 @@ impl Connection {
             ..Arguments::default()
         };
         let peers: Option<Peers> = self.call("Status.Peers", &arguments).await?;
-        Ok(peers.map(|Peers(peers)| peers).unwrap_or_default())
+        Ok(peers.map_or_default(|Peers(peers)| peers))
     }
 
     pub async fn stats(&mut self) -> Result<RaftStats, Error> {
@@ -396,11 +396,7 @@ impl Connection {
 
     /// Returns arguments with only the datacenter and the ACL token set.
     fn base_arguments(&self) -> Arguments {
-        let token = self
-            .token
-            .as_ref()
-            .map(|token| token.0.clone())
-            .unwrap_or_default();
+        let token = self.token.as_ref().map_or_default(|token| token.0.clone());
         Arguments {
             datacenter: self.datacenter.clone(),
             token,

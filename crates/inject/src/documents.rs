@@ -182,7 +182,7 @@ impl Document {
             return std::slice::from_mut(&mut self.value);
         }
         let items = self.value["items"].as_array_mut();
-        items.map(Vec::as_mut_slice).unwrap_or_default()
+        items.map_or_default(Vec::as_mut_slice)
     }
 
     fn drop_removed_items(&mut self) {

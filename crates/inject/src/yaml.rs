@@ -168,7 +168,11 @@ fn quote_hashes(text: &str) -> Option<String> {
     let (mut quoted, mut end) = (String::new(), 0);
     let options = granit_parser::options! { emit_comments: false };
     for (event, span) in Parser::new_from_str_with_options(text, options).map_while(Result::ok) {
-        if let Event::Scalar(scalar, ScalarStyle::Plain, ..) = event
+        if let Event::Scalar {
+            value: scalar,
+            style: ScalarStyle::Plain { .. },
+            ..
+        } = event
             && scalar.parse().is_ok_and(f64::is_infinite)
         {
             let range = span.byte_range()?;
@@ -223,7 +227,7 @@ fn comments(text: &str) -> Vec<Comment<'_>> {
     Parser::new_from_str_with_options(text, options)
         .map_while(Result::ok)
         .filter_map(|(event, span)| match event {
-            Event::Comment(text, ..) => Some(Comment {
+            Event::Comment { value: text, .. } => Some(Comment {
                 text: text.trim().to_owned(),
                 line: lines
                     .get(span.start.line() - 1)

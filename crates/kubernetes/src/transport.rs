@@ -89,7 +89,7 @@ fn tunnel<C>(proxy: &Uri, connector: C, config: &Config) -> Tunnel<C> {
     let tunnel = Tunnel::new(proxy.clone(), connector);
     let credentials = Matcher::builder()
         .all(proxy.to_string())
-        .build()
+        .build_lossy()
         .intercept(&config.cluster_url)
         .and_then(|proxy| proxy.basic_auth().cloned());
     match credentials {

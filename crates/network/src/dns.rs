@@ -89,8 +89,7 @@ impl Dns {
             system_conf::read_system_conf().map_err(|error| format!("{error}; set --nameserver"));
         let search = system_config
             .as_ref()
-            .map(|(config, _)| config.search.clone())
-            .unwrap_or_default();
+            .map_or_default(|(config, _)| config.search.clone());
         let search_domains = search
             .iter()
             .map(|name| name.to_ascii().trim_matches('.').to_owned())

@@ -157,8 +157,7 @@ pub fn data_in_image_volume(agent: &Agent) -> Option<Mistake> {
     }
     let (volume, path) = (&mount.name, &mount.mount_path);
     let sub_path = locate(agent.container, Path::new(DEFAULT_DATA_DIR))
-        .map(|(_, path)| format!(", with subPath: {}", path.display()))
-        .unwrap_or_default();
+        .map_or_default(|(_, path)| format!(", with subPath: {}", path.display()));
     Some(Mistake::new(
         Problem::DataNotPersistent,
         &format!(

@@ -20,9 +20,8 @@ pub struct Listing<'a> {
 impl<'a> Listing<'a> {
     /// Lists the file at `path`, or the files directly in the directory at `path`.
     pub fn at(path: &Path, pod: &PodSpec, container: &Container, maps: &'a [ConfigMap]) -> Self {
-        let mut listing = mount_at(container, path)
-            .map(|mount| Self::of_mount(mount, pod, maps))
-            .unwrap_or_default();
+        let mut listing =
+            mount_at(container, path).map_or_default(|mount| Self::of_mount(mount, pod, maps));
         // A single file can be mounted into the directory.
         for mount in mounts(container) {
             let file = Path::new(&mount.mount_path);

@@ -109,7 +109,7 @@ fn apply_rules(situation: &Situation) -> RuleResult {
                     "a required step did not succeed in {MAX_ATTEMPTS} attempts: {}",
                     step.reason
                 ),
-                last_error.map(|error| error.message).unwrap_or_default(),
+                last_error.map_or_default(|error| error.message),
             );
             return Err(Blocker {
                 manual_steps: steps,

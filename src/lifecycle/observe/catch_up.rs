@@ -75,7 +75,7 @@ pub(super) async fn check(
         .and_then(AgentSelf::rpc_bind_address)
         .map_or_else(|| listening_sockets(local), socket_ids);
     let saved = Saved::read(data).filter(|saved| saved.agent_sockets == agent_sockets);
-    let mut progress = saved.map(|saved| saved.progress).unwrap_or_default();
+    let mut progress = saved.map_or_default(|saved| saved.progress);
     if progress.is_applied() {
         return Ok(());
     }

@@ -211,7 +211,7 @@ impl AgentClient {
             token: Some(TokenSource::Inline(token.clone())),
             ..self.clone()
         };
-        let body = body.map(|body| body.to_string()).unwrap_or_default();
+        let body = body.map_or_default(|body| body.to_string());
         parse(&url, &client.send(method, path, body, TIMEOUT).await?)
     }
 }

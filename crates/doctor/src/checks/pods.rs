@@ -298,9 +298,8 @@ fn why_waiting(
     } else {
         None
     };
-    let exit_note = last_exit
-        .map(|last_exit| format!(" (exit code {})", last_exit.exit_code))
-        .unwrap_or_default();
+    let exit_note =
+        last_exit.map_or_default(|last_exit| format!(" (exit code {})", last_exit.exit_code));
     let log = match &server.init {
         Some(init) if init.name == container.name => init.log.as_slice(),
         _ if container.name == view.objects.container().name => server.log.items_or_empty(),

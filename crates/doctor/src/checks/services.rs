@@ -280,7 +280,7 @@ pub(super) fn add_convene_advice(view: &View) -> Advice {
 /// Whether a server knows another datacenter, and has no WAN address other than its Pod's.
 fn is_federated_over_pod_ips(view: &View) -> bool {
     view.agents().any(|(server, agent)| {
-        let pod_ips = server.pod.as_ref().map(addresses).unwrap_or_default();
+        let pod_ips = server.pod.as_ref().map_or_default(addresses);
         let wan_address = server.settings.advertise_wan.or(server.settings.advertise);
         agent.datacenter_count > Some(1) && wan_address.is_none_or(|ip| pod_ips.contains(&ip))
     })

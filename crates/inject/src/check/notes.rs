@@ -114,8 +114,7 @@ fn coverage_note(servers: &Servers) -> String {
         "the Role covers"
     };
     let extra_step = custom_role
-        .map(|role| format!("add the new Pods and PVCs to the Role {}, ", name(role)))
-        .unwrap_or_default();
+        .map_or_default(|role| format!("add the new Pods and PVCs to the Role {}, ", name(role)));
     format!(
         "{objects} up to {replicas} replicas. For more, {extra_step}raise `replicas` in the \
          manifest and run `convene inject` again"

@@ -211,8 +211,7 @@ fn recreation_step(servers: &Servers) -> Option<Step> {
 pub(super) fn namespace_flag(servers: &Servers) -> String {
     servers.set["metadata"]["namespace"]
         .as_str()
-        .map(|name| format!(" -n {}", quoted(name)))
-        .unwrap_or_default()
+        .map_or_default(|name| format!(" -n {}", quoted(name)))
 }
 
 /// Whether an image comes from a registry other than the well-known public ones.

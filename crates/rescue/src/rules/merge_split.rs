@@ -373,8 +373,7 @@ mod tests {
         for action in merge_plan(&[1, 2], &[], 0).unwrap() {
             rescue.history.record_attempt(action, None, ago(60));
         }
-        for number in 1..3 {
-            let server = &mut rescue.view.servers[number];
+        for (number, server) in rescue.view.servers.iter_mut().enumerate().skip(1) {
             // With equal logs, the lowest node ID wins. Give the copies the lowest IDs, to show
             // that the original is chosen anyway.
             (server.node_id, server.addresses) =

@@ -41,8 +41,7 @@ fn exec_consul(view: &View, server: &str, command: &str) -> String {
     let token = print_token(view);
     let mut variables = view
         .server(server)
-        .map(|it| address_variables(view, it))
-        .unwrap_or_default();
+        .map_or_default(|it| address_variables(view, it));
     variables.extend(
         token
             .as_ref()
