@@ -18,11 +18,10 @@ pub fn repository() -> &'static Path {
     this_crate.ancestors().nth(2).unwrap()
 }
 
-/// Returns the convene binary that Cargo built for this test or bench. The test's own executable is
-/// in `debug/deps`, so convene is one directory above it.
+/// Returns the convene binary that Cargo built for this test or bench.
 pub fn convene() -> PathBuf {
-    let this_program = std::env::current_exe().unwrap();
-    this_program.ancestors().nth(2).unwrap().join("convene")
+    let path = std::env::var_os("CARGO_BIN_EXE_convene");
+    path.expect("run this test or bench through cargo").into()
 }
 
 /// Returns `target/tmp`.
