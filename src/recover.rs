@@ -16,6 +16,7 @@ pub use adopt::adopt;
 
 use crate::lifecycle::cluster::marker::{self, new_id};
 use crate::lifecycle::cluster::peers_json;
+use crate::lifecycle::cluster::pending_recovery::moved_snapshot_blocker;
 use crate::lifecycle::cluster::record::{
     read_marker, read_volume, record, record_from_marker, update_volume,
 };
@@ -51,6 +52,9 @@ pub async fn recover(
              that leader has just failed, try again in 10 s"
         ));
         return Ok(true);
+    }
+    if let Some(blocker) = moved_snapshot_blocker(&context.data, facts.this_server.last_log) {
+        return Err(blocker);
     }
     if is_already_prepared(context, &facts).await? {
         print(

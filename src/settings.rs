@@ -61,6 +61,7 @@ pub struct Config {
     advertise: Advertise,
     /// Whether `bind_addr` is a template that only Consul can evaluate.
     has_unresolved_bind_addr: bool,
+    listens_at_pod_ip: bool,
     agent: AgentConfig,
     overrides: AgentConfig,
     has_unread_files: bool,

@@ -6,6 +6,7 @@
 //!
 //! `docs/reference/files.md` is generated from the doc comments of the path constants.
 
+mod archive;
 mod empty_log;
 mod no_follow;
 mod private;
@@ -13,11 +14,12 @@ mod serf;
 mod snapshot;
 mod space;
 
+pub use archive::{ALL_STATE, RAFT_STATE};
 pub use space::RecoverySpace;
 
 use convene_consul::config::command;
 use convene_consul::if_exists;
-use convene_consul::raft_files::StoreKind;
+use convene_consul::raft_files::{self, StoreKind};
 use convene_report::{Failure, Reason};
 use convene_rules::volume::PersistedState;
 use nix::sys::statvfs::statvfs;
@@ -68,8 +70,9 @@ const RAFT_DB: &str = "raft/raft.db";
 pub const LOG_COPY: &str = "convene/log-copy";
 /// The snapshot that convene last moved aside: see [an interrupted
 /// restore](../backups.md#if-a-restore-is-interrupted). If that start moved several, the older ones
-/// are in subdirectories. No server reads them, so you can delete them.
-pub const MOVED_SNAPSHOT: &str = "convene/moved-snapshot";
+/// are in subdirectories. You can delete them once the server is ready. Until then, [a recovery may
+/// need them](../recovery.md#a-moved-snapshot-is-newer).
+pub const MOVED_SNAPSHOT: &str = raft_files::MOVED_SNAPSHOT;
 /// A lock file, which a convene process holds while it prepares or supervises the agent.
 const LOCK: &str = "convene/lock";
 /// Create this file to start a waiting server anyway: see [a Pod waits](../runbook.md#a-pod-waits).
@@ -96,27 +99,6 @@ const ARCHIVE: &str = "convene/archive";
 
 /// The archive inside a directory that cannot be moved, because it is or contains a mount point.
 const INNER_ARCHIVE: &str = "convene-archive";
-
-/// The entries of the data directory that hold Consul's state, in the order in which they are
-/// archived. Everything else, such as config or TLS files, belongs to the user.
-///
-/// `raft` is first, because an interrupted move must not leave a log without its node ID. The list
-/// covers every use of `DataDir` in Consul 1.22.6, plus `proxies` and `hcp-config` of older
-/// versions.
-const CONSUL_STATE: [&str; 12] = [
-    "raft",
-    "node-id",
-    "serf",
-    "services",
-    "checks",
-    "proxies",
-    ACL_TOKENS,
-    "acl-bootstrap-reset",
-    "auto-config.json",
-    "server_metadata.json",
-    "checkpoint-signature",
-    "hcp-config",
-];
 
 #[derive(Debug, thiserror::Error)]
 #[error("could not {action} {} as user {}", .path.display(), geteuid())]
@@ -260,17 +242,6 @@ impl DataDir {
         Ok(!self.consul_entries("raft")?.is_empty())
     }
 
-    /// Whether the volume has anything that [`Self::archive`] would move, other than an empty Raft
-    /// directory.
-    pub fn has_consul_state(&self) -> Result<bool, Error> {
-        for name in CONSUL_STATE {
-            if name != "raft" && self.exists(name)? {
-                return Ok(true);
-            }
-        }
-        self.has_nonempty_raft_dir()
-    }
-
     /// Whether a file, directory or symlink exists below the data directory.
     pub fn exists(&self, name: &str) -> Result<bool, Error> {
         Ok(self.metadata(name)?.is_some())
@@ -334,78 +305,6 @@ impl DataDir {
             .into_iter()
             .flatten()
             .map(move |entry| directory.join(entry))
-    }
-
-    /// Moves Consul's state into a new directory below `convene/archive`, and returns its path. A
-    /// symlink is moved as a link, so its target stays untouched.
-    pub fn archive(&self) -> Result<PathBuf, Error> {
-        self.archive_entries(&CONSUL_STATE)
-    }
-
-    fn archive_entries(&self, names: &[&str]) -> Result<PathBuf, Error> {
-        let timestamp = self.unused_archive_timestamp()?;
-        let target = format!("{ARCHIVE}/{timestamp}");
-        self.create_directory(&target)?;
-        for name in names {
-            self.move_to_archive(name, &target, timestamp)?;
-        }
-        Ok(self.path.join(target))
-    }
-
-    /// Returns the current time, or the next second that has no archive, so that a repeated step
-    /// cannot overwrite what its first attempt archived.
-    fn unused_archive_timestamp(&self) -> Result<u64, Error> {
-        let mut timestamp = unix_time();
-        while self.exists(&format!("{ARCHIVE}/{timestamp}"))? {
-            timestamp += 1;
-        }
-        Ok(timestamp)
-    }
-
-    /// Moves `name` into the directory `target`.
-    ///
-    /// A mount point cannot be moved, and a directory that contains one must not be, because the
-    /// mounted data would reappear at its old path in the next container. Their entries are moved
-    /// to an [`INNER_ARCHIVE`] instead, which needs no free space, unlike a copy.
-    fn move_to_archive(&self, name: &str, target: &str, timestamp: u64) -> Result<(), Error> {
-        if !self.contains_mount_point(name)? {
-            let file_name = name.rsplit('/').next().unwrap_or(name);
-            match self.rename(name, &format!("{target}/{file_name}")) {
-                Err(error) if error.is_mount_point() && self.path.join(name).is_dir() => {}
-                result => return result,
-            }
-        }
-        let target = format!("{name}/{INNER_ARCHIVE}/{timestamp}");
-        let mut entries = self.consul_entries(name)?;
-        // Move the log first: without it, the next start archives whatever an interruption leaves.
-        // Consul ignores `wal` if `raft.db` exists, so the unused log must go before the used one.
-        entries.sort_by_key(|entry| (entry != "wal", entry != "raft.db"));
-        for entry in entries {
-            self.create_directory(&target)?;
-            self.move_to_archive(&format!("{name}/{entry}"), &target, timestamp)?;
-        }
-        Ok(())
-    }
-
-    /// Whether another file system is mounted at an entry of the directory `name`.
-    fn contains_mount_point(&self, name: &str) -> Result<bool, Error> {
-        let Some(directory) = self.metadata(name)?.filter(Metadata::is_dir) else {
-            return Ok(false);
-        };
-        for entry in self.entries(name)? {
-            let entry = self.metadata(&format!("{name}/{entry}"))?;
-            if entry.is_some_and(|entry| entry.is_dir() && entry.dev() != directory.dev()) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
-    /// Copies the Raft data into a new directory below `convene/archive`, and returns the path of
-    /// this directory.
-    pub fn copy_raft_to_archive(&self) -> Result<PathBuf, Error> {
-        let timestamp = self.unused_archive_timestamp()?;
-        Ok(self.copy_raft_data(&format!("{ARCHIVE}/{timestamp}"))?.path)
     }
 
     /// Creates a data directory at `name` with a copy of the Raft data. A partial copy is removed

@@ -24,7 +24,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::sync::{OnceCell, watch};
 use tokio::time::timeout;
@@ -54,8 +54,8 @@ pub struct Context<Volume: ?Sized = DataDir> {
     /// The PVC that holds the agent's data. `None` for any other volume, such as an emptyDir, whose
     /// data is meant to be deleted with the Pod.
     pvc: OnceCell<Option<OwnerReference>>,
-    /// Whether this process started the agent with an address that outlives the Pod.
-    has_stable_address: AtomicBool,
+    /// The settings with which this process last started a server, which a full volume may lack.
+    start_settings: watch::Sender<Option<PersistedState>>,
     /// Rate-limits the log messages about retried calls.
     log_limit: Mutex<LogRateLimiter>,
     pub data: Volume,
@@ -88,11 +88,17 @@ impl Context {
         Ok(Self::with_volume(resolved, kube, dns, data).await)
     }
 
-    /// Returns the contents of the state file, `convene/state.json`. If the file was corrupted or
-    /// deleted after startup, the advertised address is recovered from the running agent's command
-    /// line.
+    /// Returns the contents of the state file, `convene/state.json`, with the settings of this
+    /// process's own start, if any. Otherwise, if the file was corrupted or deleted, the advertised
+    /// address is recovered from the running agent's command line.
     pub fn state(&self) -> PersistedState {
         let state = self.data.state().ok().flatten().unwrap_or_default();
+        if let Some(settings) = &*self.start_settings.borrow() {
+            return PersistedState {
+                restarting: state.restarting,
+                ..state.with_settings_of(settings)
+            };
+        }
         if state.node_name.is_some() {
             return state;
         }
@@ -110,15 +116,14 @@ impl Context {
             advertise: state.advertise.or(advertised),
             has_stable_address: state.has_stable_address
                 || self.config.namespace().is_none()
-                || self.has_stable_address.load(Relaxed)
                 || is_service_address,
             ..state
         }
     }
 
-    /// Remembers whether the advertised address outlives the Pod, in case the state file is lost.
-    pub fn set_stable_address(&self, is_stable: bool) {
-        self.has_stable_address.store(is_stable, Relaxed);
+    /// Remembers the settings of a start, in case the state file is lost or cannot be written.
+    pub fn set_start_settings(&self, settings: PersistedState) {
+        self.start_settings.send_replace(Some(settings));
     }
 
     /// This server's addresses, including the one it advertised at its last start.
@@ -148,7 +153,7 @@ impl<Volume> Context<Volume> {
             start_blocker: watch::Sender::new(None),
             is_agent_stopping: AtomicBool::new(false),
             pvc: OnceCell::new(),
-            has_stable_address: AtomicBool::new(false),
+            start_settings: watch::Sender::new(None),
             log_limit: Mutex::default(),
             data,
         };

@@ -4,8 +4,8 @@
 //! `prepare_server` runs these steps:
 //!
 //! 1. `advertise` chooses the server's address.
-//! 2. `facts` reads the volume and the cluster marker, and queries the peers. `other_cluster`
-//!    compares the volume's Raft peers with a leader's.
+//! 2. `facts` reads the volume and the cluster marker, and queries the peers. `reverted` reads
+//!    where the data ends, and `other_cluster` compares the volume's Raft peers with a leader's.
 //! 3. `decide` applies the rules. If the server must wait, it goes back to step 2.
 //! 4. `commit` records the start before the agent can act on it. If the server starts on its
 //!    snapshot, `missing_log` first gives it an empty log.
@@ -33,6 +33,7 @@ mod overrides;
 mod progress;
 pub mod read_limit;
 mod render;
+mod reverted;
 mod snapshot;
 mod state_file;
 
@@ -55,18 +56,18 @@ use convene_rules::cluster::marker::MarkerStatus;
 use convene_rules::cluster::pending_recovery::cancellation_reason;
 use convene_rules::explain;
 use convene_rules::start::promotion::joins_as_non_voter;
+use convene_rules::start::reverted::warning as reverted_warning;
 use convene_rules::start::{
-    Decision, Rule, StartFacts, StartPlan, decide, destructive_repair, should_suggest_start_now,
-    start_now, supplies_forced_vote,
+    Decision, Rule, StartFacts, StartPlan, decide, destructive_repair, start_now,
+    suggested_start_now, supplies_forced_vote,
 };
-use facts::observe;
+use facts::FactFinder;
 use nix::sys::signal::Signal;
 use other_cluster::ClusterComparison;
 use progress::{LastResorts, WaitReporter};
 use read_limit::{LimitOptions, WrittenLimit};
 use render::{RenderedConfig, write_config};
 use std::fs::{self, File};
-use tokio::time::Instant;
 use tracing::warn;
 
 /// The file in which Consul records when the server last ran.
@@ -149,6 +150,9 @@ async fn prepare_server(
     if supplies_forced_vote(&facts, start) {
         warn_about_data_loss(context, &facts).await;
     }
+    if let Some(loss) = reverted_warning(&facts, start) {
+        context.events.warn(loss.reason, &loss.message).await;
+    }
     let last_address = context.data.last_gossip_address(facts.node_name);
     if let Some(advertise) = address.ip
         && start.rule != Rule::Bootstrap
@@ -187,7 +191,7 @@ async fn wait_for_start<'a>(
     context: &'a Context,
     address: &Advertised,
 ) -> Result<(StartPlan, StartFacts<'a>), Failure> {
-    let (mut progress, start_time) = (WaitReporter::new(context), Instant::now());
+    let (mut progress, mut finder) = (WaitReporter::new(context), FactFinder::new());
     let recovery_crash_blocker = pending_recovery::recovery_crash_blocker(context).await;
     let mut decisions = DecisionLog::new("start");
     let mut has_announced_predecessor = false;
@@ -197,14 +201,15 @@ async fn wait_for_start<'a>(
         if !context.data.has_raft_log()? {
             marker = record_own_loss(context, &marker).await.unwrap_or(marker);
         }
-        let mut facts = observe(context, marker, address, start_time).await?;
+        let mut facts = finder.observe(context, marker, address).await?;
         state_file::replace_if_safe(context, &mut facts).await?;
         cancel_obsolete_recovery(context, &mut facts)?;
         comparison.update(&context.data, &mut facts);
-        if let Some(blocker) = &recovery_crash_blocker
-            && facts.volume.has_peers_json
+        if facts.volume.has_peers_json
+            && let Some(blocker) = pending_recovery::moved_snapshot_blocker(&context.data, None)
+                .or_else(|| recovery_crash_blocker.clone())
         {
-            progress.wait(blocker.clone()).await;
+            progress.wait(blocker).await;
             continue;
         }
         // Announcing in gossip that the predecessor (this server's previous Raft peer) has left can
@@ -238,11 +243,12 @@ async fn wait_for_start<'a>(
                 blocker
             }
         };
+        reverted::announce(context, &facts).await;
         let blocker = node_id::explain_wait(blocker, &context.config, &facts);
         progress.set_cause(find_cause(context, &facts, blocker.reason).await);
         let last_resorts = LastResorts {
             repair: destructive_repair(&facts, &blocker),
-            start_now: should_suggest_start_now(&facts, &blocker),
+            start_now: suggested_start_now(&facts, &blocker),
         };
         progress.wait_with(blocker, last_resorts).await;
     }
@@ -317,7 +323,7 @@ async fn wait_for_address(context: &Context) -> Result<Advertised, Failure> {
         }
         let last_resorts = LastResorts {
             repair: None,
-            start_now: true,
+            start_now: Some(Rule::StartNow.start()),
         };
         progress.wait_with(blocker, last_resorts).await;
     }

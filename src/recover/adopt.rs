@@ -6,6 +6,7 @@ use super::fencing;
 use super::log_snapshot::{LogSnapshot, ReplayProtection};
 use super::replay::{self, ReplayBlocker};
 use crate::lifecycle::cluster::marker::new_id;
+use crate::lifecycle::cluster::pending_recovery::moved_snapshot_blocker;
 use crate::lifecycle::cluster::record::{RecordOutcome, read_marker, try_record};
 use crate::lifecycle::context::Context;
 use convene_report::terminal::print;
@@ -74,6 +75,9 @@ pub async fn adopt(context: &Context, yes: bool) -> Result<bool, Failure> {
     print(describe(&results));
     if !all_met(&results) {
         return Ok(false);
+    }
+    if let Some(blocker) = moved_snapshot_blocker(data, None) {
+        return Err(blocker);
     }
     let protection = ReplayProtection::of(context, state.as_ref());
     if let Some(warning) = protection.warning() {

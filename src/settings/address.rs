@@ -43,6 +43,11 @@ impl Config {
         self.listens_only_on_ipv6
     }
 
+    /// Whether the agent is known to accept connections at its Pod IP, and not only on another network.
+    pub fn listens_at_pod_ip(&self) -> bool {
+        self.listens_at_pod_ip
+    }
+
     /// Whether the effective `bind_addr`, set by the user or by convene, is an IPv6 address.
     pub fn binds_ipv6(&self) -> bool {
         let bind_addr = self.agent.text("bind_addr");

@@ -51,7 +51,7 @@ impl Resolved {
         let config = &mut this.config;
         config.container = Container::Init;
         config.overrides = command.flags.clone();
-        let agent_paths = container.map(Agent::config_paths).unwrap_or_default();
+        let agent_paths = container.map_or_default(Agent::config_paths);
         if command.selects_bolt_db_after_rendered_config(&agent_paths) {
             config.overrides.put(LOG_STORE, "boltdb".into());
         }
@@ -177,6 +177,10 @@ impl Resolved {
             has_unresolved_bind_addr: agent
                 .text("bind_addr")
                 .is_some_and(|text| parse_address(text, env).is_none()),
+            listens_at_pod_ip: agent.text("bind_addr").is_none_or(|text| {
+                parse_address(text, env)
+                    .is_some_and(|ip| ip.is_unspecified() || pod_ips.contains(&ip))
+            }),
             sources,
             has_unresolved_joins,
             expect: expected_servers(&agent),

@@ -15,7 +15,7 @@ impl DataDir {
         if self.consul_entries(WAL)?.is_empty() {
             return Ok(None);
         }
-        self.archive_entries(&[WAL]).map(Some)
+        self.archive(&[WAL]).map(Some)
     }
 
     /// Atomically writes an [`empty_log`]. It will hold Consul's secrets, so only the users who may

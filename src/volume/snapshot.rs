@@ -1,8 +1,9 @@
 //! Raft's snapshots. Raft names each one's directory `TERM-INDEX-MILLISECONDS`, with the suffix
 //! `.tmp` until the snapshot is complete.
 
-use super::{DIRECTORY, DataDir, Error};
+use super::{DIRECTORY, DataDir, Error, MOVED_SNAPSHOT};
 use convene_consul::LogPosition;
+use convene_consul::raft_files::{MovedSnapshot, Snapshot};
 use convene_rules::volume::SnapshotFile;
 use std::fs;
 use std::io::ErrorKind;
@@ -34,8 +35,25 @@ impl DataDir {
             .max()
     }
 
+    /// Returns the position of the newest complete snapshot.
+    pub fn newest_snapshot(&self) -> Result<Option<LogPosition>, Error> {
+        Ok(self
+            .read_raft(Snapshot::list)?
+            .first()
+            .map(|it| it.position))
+    }
+
+    /// Returns the snapshot in [`MOVED_SNAPSHOT`], if there is a readable one.
+    pub fn moved_snapshot(&self) -> Option<MovedSnapshot> {
+        MovedSnapshot::parse(
+            &self
+                .read_bytes(&format!("{MOVED_SNAPSHOT}/meta.json"))
+                .ok()??,
+        )
+    }
+
     /// Moves a snapshot to the directory `target`, replacing whatever that holds. The target is
-    /// [`MOVED_SNAPSHOT`](super::MOVED_SNAPSHOT), or a subdirectory of it.
+    /// [`MOVED_SNAPSHOT`], or a subdirectory of it.
     pub fn move_snapshot_aside(&self, name: &str, target: &str) -> Result<(), Error> {
         let snapshot = format!("{SNAPSHOTS}/{name}");
         self.delete_directory(target)?;

@@ -11,7 +11,7 @@ fn archive_keeps_the_state_file_in_place() {
     }
     assert!(data.has_raft_log().unwrap());
     assert_eq!(data.node_id().unwrap().as_deref(), Some("id"));
-    let archive = data.archive().unwrap();
+    let archive = data.archive(&ALL_STATE).unwrap();
     assert!(archive.join("raft/raft.db").is_file() && archive.join("node-id").is_file());
     assert!(!data.has_raft_log().unwrap() && data.node_id().unwrap().is_none());
     assert!(data.state().unwrap().is_some());
@@ -23,7 +23,7 @@ fn repeated_archive_overwrites_nothing() {
     let data = DataDir::open(directory.path()).unwrap();
     let archives = ["a", "b", "c"].map(|id| {
         data.write(NODE_ID, id).unwrap();
-        data.archive().unwrap()
+        data.archive(&ALL_STATE).unwrap()
     });
     let ids = archives.map(|archive| fs::read_to_string(archive.join(NODE_ID)).unwrap());
     assert_eq!(ids, ["a", "b", "c"]);
@@ -89,7 +89,7 @@ fn archive_moves_consul_files_and_leaves_user_files() {
     for name in consul_files.iter().chain(&user_files) {
         data.write(name, "content").unwrap();
     }
-    let archive = data.archive().unwrap();
+    let archive = data.archive(&ALL_STATE).unwrap();
     let exists_in_data_and_archive =
         |name: &str| (data.path.join(name).exists(), archive.join(name).exists());
     for name in consul_files {
@@ -132,9 +132,9 @@ fn no_write_or_delete_follows_a_symlink() {
         ("create", "a.snap", "file", |data| data.create_private("a.snap").is_ok(), true),
         ("touch", STATE, "file", |data| { data.touch_state(); true }, true),
         ("delete a directory", "serf", "", |data| data.delete_directory("serf").is_ok(), true),
-        ("archive", "serf", "", |data| data.archive().is_ok(), true),
+        ("archive", "serf", "", |data| data.archive(&ALL_STATE).is_ok(), true),
         ("copy the log", LOG_COPY, "", |data| data.copy_raft_data(LOG_COPY).is_ok(), true),
-        ("archive", ARCHIVE, "", |data| data.archive().is_ok(), false),
+        ("archive", ARCHIVE, "", |data| data.archive(&ALL_STATE).is_ok(), false),
         ("copy to the archive", ARCHIVE, "", |data| data.copy_raft_to_archive().is_ok(), false),
         ("lock", DIRECTORY, "", |data| data.try_lock().is_ok(), false),
         ("write", DIRECTORY, "", |data| data.write(STATE, "a").is_ok(), false),

@@ -34,6 +34,9 @@ tests:
       - {series: 'up{job="consul-server", namespace="waits", pod="0"}', values: 0x40}
       - {series: 'up{job="consul-server", namespace="waits", pod="1"}', values: 0x40}
       - {series: 'convene_waiting{job="convene", namespace="waits", pod="0", reason="PeerUnknown"}', values: 1x40}
+      - {series: 'convene_needs_operator{job="convene", namespace="waits", pod="0"}', values: 0x40}
+      - {series: 'convene_waiting{job="convene", namespace="stuck", pod="0", reason="QuorumLost"}', values: 1x40}
+      - {series: 'convene_needs_operator{job="convene", namespace="stuck", pod="0"}', values: 1x40}
       # All Pods were deleted ten minutes before the alerts are evaluated.
       - {series: 'up{job="consul-server", namespace="deleted", pod="0"}', values: 1x25 stale}
       - {series: 'consul_server_isLeader{namespace="deleted", pod="0"}', values: 1x25 stale}
@@ -84,6 +87,8 @@ tests:
         exp_samples:
           - {labels: '{alertname="ConsulNoLeader", namespace="waits"}', value: 1}
           - {labels: '{alertname="ConveneWaits", namespace="waits"}', value: 1}
+          - {labels: '{alertname="ConveneWaits", namespace="stuck"}', value: 1}
+          - {labels: '{alertname="ConveneNeedsOperator", namespace="stuck"}', value: 1}
           - {labels: '{alertname="ConveneUnprotected", namespace="unread"}', value: 1}
           - {labels: '{alertname="ConsulNoLeader", namespace="no-quorum"}', value: 1}
           - {labels: '{alertname="ConsulNoLeader", namespace="deleted"}', value: 1}

@@ -23,6 +23,7 @@ mod promotion;
 mod read_limit;
 mod restores;
 mod revert;
+mod reverted;
 mod stale_data;
 mod stateful_sets;
 mod stuck;

@@ -48,8 +48,8 @@ impl Version {
     }
 }
 
-/// Installs the released version with `deploy`, and then rolls out today's and the released one
-/// under write load.
+/// Installs the released version with `deploy`, and then rolls out today's, the released one and
+/// today's again under write load.
 fn upgrade_and_roll_back(servers: &TestNamespace, acls: Acls, deploy: impl Fn(&Version)) {
     let (released, today) = (Version::released(), Version::today());
     deploy(&released);
@@ -58,7 +58,7 @@ fn upgrade_and_roll_back(servers: &TestNamespace, acls: Acls, deploy: impl Fn(&V
     let state = servers.store_whole_state(acls);
 
     let mut rollouts = Vec::new();
-    for version in [&today, &released] {
+    for version in [&today, &released, &today] {
         eprintln!("a rollout of {}", version.image);
         let (writes, new_voters) = servers.disturb(3, || deploy(version));
         version.assert_runs(servers);

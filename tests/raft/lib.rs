@@ -132,6 +132,12 @@ impl Raft {
         self.term = self.term.max(1);
     }
 
+    /// Appends the entry of a leader that was elected in `term`.
+    pub fn continue_in_term(&mut self, term: u64) {
+        self.term = term;
+        self.log.push((term, Entry::Noop));
+    }
+
     /// Applies a `peers.json` with a single peer, which compacts the whole log into a snapshot.
     pub fn recover(&mut self, peer: ConfigPeer) {
         self.snapshot = Some((self.log.len(), peer));

@@ -4,6 +4,7 @@
 use clap::{Arg, Command, CommandFactory};
 use convene::cli::{Cli, example};
 use convene_consul::config::command::RENDERED_CONFIG;
+use convene_consul::raft_files::MOVED_SNAPSHOT;
 use convene_doctor::checks::{CHECKS, Severity};
 use convene_report::Reason;
 use convene_report::metrics::{CaMetrics, Metrics};
@@ -73,8 +74,7 @@ fn code(text: impl std::fmt::Display) -> String {
 fn argument(argument: &Arg) -> Vec<String> {
     let variable = argument
         .get_env()
-        .map(|name| code(name.display()))
-        .unwrap_or_default();
+        .map_or_default(|name| code(name.display()));
     let default = argument
         .get_default_values()
         .iter()
@@ -211,10 +211,18 @@ fn reasons() -> String {
                 let (meaning, fix) = comment
                     .split_once(" To do: ")
                     .unwrap_or((&comment, "Nothing."));
+                let needs_operator = Reason::OPERATOR_WAITS
+                    .map(|it| it.to_string())
+                    .contains(&reason.to_owned());
+                let mark = if needs_operator {
+                    "**Needs an operator.** "
+                } else {
+                    ""
+                };
                 vec![
                     code(reason),
                     meaning.to_owned(),
-                    fix.to_owned(),
+                    format!("{mark}{fix}"),
                     number.to_string(),
                 ]
             })
@@ -224,7 +232,7 @@ fn reasons() -> String {
         .into_iter()
         .map(|(_, code, meaning)| vec![code.to_owned(), meaning.to_owned()]);
     format!(
-        "A reason is a short identifier, such as `PeerUnknown`, for what convene is doing, what it is waiting for, or why it failed. Reasons appear in Kubernetes Events (`kubectl describe pod`), in the `reason` field of convene's log, and in the container's termination message.\n\nThe [exit code](#exit-codes) in the last column applies only if convene exits for that reason. For most reasons, a server waits instead of exiting.\n\n{}\n## Exit codes\n\n\
+        "A reason is a short identifier, such as `PeerUnknown`, for what convene is doing, what it is waiting for, or why it failed. Reasons appear in Kubernetes Events (`kubectl describe pod`), in the `reason` field of convene's log, and in the container's termination message.\n\nThe [exit code](#exit-codes) in the last column applies only if convene exits for that reason. For most reasons, a server waits instead of exiting. A wait that is marked **Needs an operator** lasts until you act, and fires [a critical alert](../monitoring.md#conveneneedsoperator).\n\n{}\n## Exit codes\n\n\
          convene uses the exit codes below. An exit code of 128 + n means that the process was terminated by signal n. Any other exit code comes from the Consul agent.\n\n{}",
         table(&["Reason", "Meaning", "What to do", "Exit code"], reasons),
         table(&["Exit code", "Meaning"], codes)
@@ -323,6 +331,7 @@ fn files() -> String {
     let files = constants.into_iter().map(|(item, comment)| {
         let item = item
             .replace("command::RENDERED_CONFIG", &format!("{RENDERED_CONFIG:?}"))
+            .replace("raft_files::MOVED_SNAPSHOT", &format!("{MOVED_SNAPSHOT:?}"))
             .replace("convene_rules::volume::STATE", &format!("{STATE:?}"));
         vec![code(item.split('"').nth(1).unwrap()), comment]
     });

@@ -20,7 +20,7 @@ pub use empty_log::empty_log;
 pub use files::{ByteRange, Files};
 pub use leftovers::{LeftoverSnapshot, LeftoverWal, Leftovers};
 pub use replay::{CHUNKED_ENTRY_PROBLEM, DAMAGED_LOG_PROBLEM, ELECTION_ADVICE, Replay};
-pub use snapshots::Snapshot;
+pub use snapshots::{MOVED_SNAPSHOT, MovedSnapshot, Snapshot};
 pub use store::{LogStore, StoreKind};
 
 use crate::RaftPeer;
@@ -67,6 +67,9 @@ struct StoredPeer {
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct SnapshotMeta {
+    /// The name of the snapshot's directory.
+    #[serde(default, rename = "ID")]
+    id: Option<String>,
     term: u64,
     index: u64,
     #[serde(default)]
@@ -126,7 +129,7 @@ impl RaftFiles {
         let configuration = membership.configurations.into_values().next_back();
         let configuration = configuration.or(snapshot.map(|meta| meta.configuration));
         Ok(Self {
-            peers: configuration.map(Configuration::peers).unwrap_or_default(),
+            peers: configuration.map_or_default(Configuration::peers),
             cluster_id: membership.cluster_ids.into_values().next_back(),
         })
     }

@@ -25,6 +25,8 @@ pub mod marker_key {
     pub const ADDRESSES: &str = "addresses";
     pub const LEAVING: &str = "leaving";
     pub const LEFT_OUT: &str = "left_out";
+    pub const LOGS: &str = "convene.dev_logs";
+    pub const REVERTED: &str = "convene.dev_reverted";
 
     /// The prefix of every key that is added from now on. After a rollback, this version must not
     /// mistake such a key for the user's.

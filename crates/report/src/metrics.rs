@@ -20,6 +20,7 @@ type OneLabel = [(&'static str, String); 1];
 pub struct Metrics {
     phase: Family<OneLabel, Gauge>,
     waiting: Family<OneLabel, Gauge>,
+    needs_operator: Gauge,
     restart_step: Family<OneLabel, Gauge<f64, AtomicU64>>,
     /// How many times convene made the running agent join a server.
     pub joins: Counter,
@@ -49,6 +50,8 @@ impl Metrics {
     /// Sets the reason for which the agent's start is delayed, or clears it.
     pub fn set_waiting(&self, reason: Option<Reason>) {
         self.waiting.clear();
+        self.needs_operator
+            .set(reason.is_some_and(Reason::needs_operator).into());
         if let Some(reason) = reason {
             self.waiting
                 .get_or_create(&[("reason", reason.to_string())])
@@ -95,6 +98,9 @@ impl Metrics {
             "1 while convene delays the agent's start. The reason label identifies the cause",
             self.waiting.clone(),
         );
+        let help =
+            "1 while the agent's start is delayed for a reason that only an operator can remove";
+        registry.register("needs_operator", help, self.needs_operator.clone());
         let help = "The duration of each step of the last restart: lock (waiting for the restart \
                     lock), voters (waiting until the cluster would keep quorum without this \
                     server), leadership (transferring leadership), service (removing the Pod from \

@@ -197,12 +197,17 @@ reasons! {
     /// The servers report different leaders. To do: If they still disagree after a minute, check
     /// the network between them.
     LeadersDiffer => TryAgain,
-    /// The data on the volume is stale. Starting with it could undo acknowledged writes. To do:
-    /// Wait for a leader, and see [stale data](../recovery.md#stale-data).
+    /// The volume is empty, and so many voters have lost their data that the others cannot elect a
+    /// leader. An empty server's vote could lose writes. To do: Mount the missing volumes again. If
+    /// they are permanently lost, run [`convene rescue`](../runbook.md#rescue).
+    QuorumLost => NeedsOperator,
+    /// The data on the volume is stale, or the volume was reverted to an older copy. Starting with it
+    /// could undo acknowledged writes. To do: Wait for a leader, and see [stale
+    /// data](../recovery.md#stale-data) or [a reverted volume](../recovery.md#a-reverted-volume).
     VolumeOutdated => TryAgain,
-    /// The volume and the other servers belong to different clusters, as after a scale-up onto
-    /// the PVCs of an earlier installation. To do: [Choose one of the two
-    /// clusters](../recovery.md#a-volume-of-another-cluster).
+    /// The volume has no server in common with the running cluster, as after a scale-up onto the
+    /// PVCs of an earlier installation, or if all other servers were replaced while this one was
+    /// down. To do: [Choose which data to keep](../recovery.md#a-volume-of-another-cluster).
     VolumeOfAnotherCluster => TryAgain,
     /// `-node-id` differs from the node ID stored on the volume. To do: Remove that flag.
     NodeIdChanged => TryAgain,
@@ -466,10 +471,10 @@ reasons! {
     /// Pod stops. To do: Nothing if the other servers are ready, because this server then rejoins
     /// with an empty volume. Otherwise retain the volume with the command in the message.
     ClaimTerminating => NeedsOperator,
-    /// Acknowledged writes may be lost. Either you let an empty server vote with `convene/start-now`,
-    /// or a server [without a Raft
-    /// log](../runbook.md#the-raft-log-is-missing) starts on its snapshot. To do: Check whether
-    /// your applications are missing writes.
+    /// Acknowledged writes may be lost. You let an empty server vote with `convene/start-now`, a
+    /// server [without a Raft log](../runbook.md#the-raft-log-is-missing) starts on its snapshot,
+    /// or a server starts on [a reverted volume](../recovery.md#a-reverted-volume). To do: Check
+    /// whether your applications are missing writes.
     DataLost => NeedsOperator,
     /// This recovery [drops recent intentions](../limits.md#entries-that-consul-drops-at-a-start).
     /// To do: Follow the instructions in the message. After the recovery, [restore the dropped
@@ -480,6 +485,10 @@ reasons! {
     /// message, or [recover by election](../recovery.md#recover-by-election), in which servers with
     /// empty volumes vote for the server that still has the data.
     RecoveryWouldCrash => NeedsOperator,
+    /// A recovery would lose the writes in `convene/moved-snapshot`, which is newer than all data in
+    /// `raft`. To do: [Move that snapshot back, or delete
+    /// it](../recovery.md#a-moved-snapshot-is-newer).
+    MovedSnapshotNewer => NeedsOperator,
     /// The volume is full or read-only. To do: Free up space, or give the agent's user write
     /// permission. If the volume has turned read-only, repair it and delete the Pod. A server with
     /// data starts anyway, unless `convene init` must replace the agent's config, for example
@@ -503,6 +512,18 @@ reasons! {
 }
 
 impl Reason {
+    /// See [`Self::needs_operator`].
+    pub const OPERATOR_WAITS: [Self; 8] = [
+        Self::BootstrapForced,
+        Self::ClusterMarkerRefused,
+        Self::MovedSnapshotNewer,
+        Self::QuorumLost,
+        Self::RecoveryWouldCrash,
+        Self::SameNodeId,
+        Self::SameNodeName,
+        Self::VolumeOfAnotherCluster,
+    ];
+
     /// Whether the file `convene/start-now` ends a wait that has this reason, on a server whose
     /// volume has no Raft log. A wait cannot be skipped if the volume is stale or in use.
     pub const fn can_be_overridden(self) -> bool {
@@ -516,8 +537,15 @@ impl Reason {
                 | Self::NoLeader
                 | Self::PeerUnknown
                 | Self::PredecessorListed
+                | Self::QuorumLost
                 | Self::RaftLogMissing
         )
+    }
+
+    /// Whether only an operator can end a wait that has this reason. Its message begins with the
+    /// action.
+    pub fn needs_operator(self) -> bool {
+        Self::OPERATOR_WAITS.contains(&self)
     }
 }
 

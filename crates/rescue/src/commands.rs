@@ -5,6 +5,7 @@ use super::gitops::GitOpsController;
 use super::history::{RescueHistory, RescueRequest};
 use super::rules::template_with_corrected_expect;
 use convene_consul::percent_encoded;
+use convene_consul::raft_files::MOVED_SNAPSHOT;
 use convene_consul::recovery::RECOVERY_SNAPSHOT_FLAG_FILE;
 use convene_doctor::checks::MESHES;
 use convene_doctor::cluster::slow::SLOW_POD_TIMEOUT;
@@ -231,7 +232,7 @@ impl CommandBuilder<'_> {
             }
             Action::MoveDataAside(server) => self.change_disk_and_restart(
                 server,
-                &format!("{{ [ ! -e raft ] || mv raft {old_raft_dir}; }}"),
+                &format!("{{ [ ! -e raft ] || {}; }}", move_raft(&old_raft_dir)),
                 ".",
             )?,
             Action::ReplaceDisk(server) => self.replace_disk(view.server(server)?),
@@ -444,7 +445,10 @@ impl CommandBuilder<'_> {
             .iter()
             .map(|server| run_kubectl(self.script(server, &[&format!("kill -STOP {AGENT_PIDS}")])));
         let replace = servers.iter().map(|server| {
-            let swap = format!("mv raft {old_raft_dir} && mv raft.new/raft . && rmdir raft.new");
+            let swap = format!(
+                "{} && mv raft.new/raft . && rmdir raft.new",
+                move_raft(old_raft_dir)
+            );
             // A suspended process only reacts to SIGKILL.
             let kill = if to_suspend.contains(server) {
                 format!("kill -KILL {AGENT_PIDS}")
@@ -742,6 +746,14 @@ fn single_peer_json(server: &Server) -> Option<String> {
     Some(json!([{"id": server.node_id.as_ref()?, "address": address}]).to_string())
 }
 
+/// Returns a shell command that renames `raft`, and takes along a snapshot that convene has moved
+/// out of it.
+fn move_raft(target: &str) -> String {
+    format!(
+        "{{ mv raft {target} && {{ [ ! -e {MOVED_SNAPSHOT} ] || mv {MOVED_SNAPSHOT} {target}/; }}; }}"
+    )
+}
+
 /// Returns a shell command that flushes these files and directories to disk, and never fails. A bare
 /// `sync` could hang on any bad disk of the node.
 fn sync(paths: &str) -> String {
@@ -817,6 +829,27 @@ mod tests {
         let mut archive = tar::Archive::new(saved.as_slice());
         let mut entries = archive.entries().unwrap();
         assert!(entries.any(|entry| entry.unwrap().path().unwrap() == Path::new("raft/raft.db")));
+    }
+
+    #[test]
+    fn moved_snapshot_goes_aside_with_the_raft_directory() {
+        for has_snapshot in [false, true] {
+            let root = tempfile::tempdir().unwrap();
+            let setup = if has_snapshot { MOVED_SNAPSHOT } else { "" };
+            let script = format!("mkdir -p raft {setup} && {}", move_raft("old"));
+            let mut shell = std::process::Command::new("sh");
+            assert!(
+                shell
+                    .args(["-c", &script])
+                    .current_dir(&root)
+                    .status()
+                    .unwrap()
+                    .success()
+            );
+            let exists = |name| root.path().join(name).exists();
+            assert!(!exists("raft") && !exists(MOVED_SNAPSHOT));
+            assert_eq!(exists("old/moved-snapshot"), has_snapshot);
+        }
     }
 
     #[test]

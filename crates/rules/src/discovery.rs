@@ -17,6 +17,9 @@ pub struct Discovery {
     pub failures: Vec<String>,
     /// The StatefulSet's replicas, if the Kubernetes API could be read.
     pub replicas: Option<u32>,
+    /// The name of the StatefulSet's Pod with the lowest ordinal, if the Kubernetes API could be
+    /// read.
+    pub first_pod: Option<String>,
     /// Whether the StatefulSet has `podManagementPolicy: OrderedReady`.
     pub creates_pods_in_order: bool,
     /// Whether `retry_join` names a server outside of this server's StatefulSet.
@@ -64,6 +67,8 @@ pub enum PeerStatus {
     NotRunning(String),
     /// The server did not respond, and may be part of a cluster. The text gives the error.
     Unknown(String),
+    /// Like `Unknown`, but the server accepts connections. The text gives the error.
+    Stalled(String),
     /// Like `Unknown`, but the server is reachable and TLS has failed. The text gives the error.
     TlsFailed(String),
     /// The server belongs to another cluster. The text gives the evidence.
@@ -284,7 +289,7 @@ impl PeerStatus {
     pub fn is_unknown(&self) -> bool {
         matches!(
             self,
-            Self::MissedGreeting | Self::Unknown(_) | Self::TlsFailed(_)
+            Self::MissedGreeting | Self::Unknown(_) | Self::Stalled(_) | Self::TlsFailed(_)
         )
     }
 
@@ -294,7 +299,9 @@ impl PeerStatus {
             Self::InCluster(_) => "InCluster",
             Self::Uninitialized => "Uninitialized",
             Self::Empty | Self::Starting | Self::NotRunning(_) => "NotRunning",
-            Self::MissedGreeting | Self::Unknown(_) | Self::TlsFailed(_) => "Unknown",
+            Self::MissedGreeting | Self::Unknown(_) | Self::Stalled(_) | Self::TlsFailed(_) => {
+                "Unknown"
+            }
             Self::Foreign(_) => "Foreign",
         }
     }
@@ -322,9 +329,10 @@ impl fmt::Display for PeerStatus {
             Self::Starting => f.write_str("is waiting for convene to start its agent"),
             Self::MissedGreeting => f.write_str("is starting"),
             Self::TlsFailed(error) => write!(f, "could not be queried over TLS: {error}"),
-            Self::NotRunning(reason) | Self::Unknown(reason) | Self::Foreign(reason) => {
-                f.write_str(reason)
-            }
+            Self::NotRunning(reason)
+            | Self::Unknown(reason)
+            | Self::Stalled(reason)
+            | Self::Foreign(reason) => f.write_str(reason),
         }
     }
 }

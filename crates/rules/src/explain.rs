@@ -95,6 +95,7 @@ pub fn shutdown(progress: &ShutdownProgress, step: ShutdownStep) -> Explanation 
         ("lock", &format_args!("{lock}")),
         ("siblings", &observed.siblings),
         ("pending_leave", &observed.pending_leave),
+        ("scaled_down", &observed.scaled_down),
         ("uninstalled", &observed.is_uninstalled),
         ("cannot_commit", &progress.is_waiting_futile()),
     ]);

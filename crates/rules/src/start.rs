@@ -14,12 +14,14 @@
 //! | | has a damaged state file, so it may belong to another server | refuse, unless the operator adopted the volume |
 //! | | is empty or possibly stale, and the marker is unreadable | wait |
 //! | `OldData` | has stale data: the cluster continued without it | wait for a leader, then join as an empty server |
+//! | | was [reverted] to an older copy | the same, but start if no other Pod can have the lost writes |
 //! | | has the data of [another cluster](other_cluster), according to a discovered leader | wait for a leader of its own cluster, or for the operator |
+//! | | was unused for a week, and a peer accepts connections without responding | wait up to a minute, for that comparison |
 //! | `Data` | has any other data | start |
 //! | `Join` | is empty, and a cluster with a leader exists | wait until the cluster can no longer request this server's previous vote, then join |
 //! | `Vote` | is empty, and neither the voters with data nor the empty ones are a quorum | vote for the servers with data |
 //! | | is empty, and the marker records a cluster | wait for a server with data |
-//! | `Bootstrap` | is empty, and no cluster exists | once the server count is known, wait for peers that may have data, then bootstrap |
+//! | `Bootstrap` | is empty, and no cluster exists | once the server count is known, wait for the [first Pod](first_pod) and other peers that may have data, then bootstrap |
 //!
 //! A server that has [lost only its log](missing_log) counts as empty, but never bootstraps over
 //! the data that it has left. It waits, or as a single server starts on its snapshot (`Snapshot`).
@@ -43,6 +45,7 @@
 
 mod bootstrap;
 pub mod commit;
+pub mod first_pod;
 mod join;
 pub mod missing_log;
 pub mod node_id;
@@ -50,6 +53,7 @@ pub mod old_address;
 pub mod other_cluster;
 pub mod promotion;
 pub mod read_limit;
+pub mod reverted;
 pub mod snapshot;
 pub mod state_file;
 mod vote;
@@ -60,9 +64,9 @@ use crate::discovery::Discovery;
 use crate::volume::{PersistedState, STATE};
 use bootstrap::{bootstrap, must_defer_to_first_pod};
 use clap::ValueEnum;
-use convene_consul::RaftPeer;
 use convene_consul::quorum::bootstrap_expect;
 use convene_consul::raft_files::Leftovers;
+use convene_consul::{LogPosition, RaftPeer};
 use convene_kubernetes::stateful_set::{Ordinal, marker_name};
 use convene_report::{Failure, Reason};
 use join::join;
@@ -112,6 +116,8 @@ pub struct StartFacts<'a> {
     pub has_own_service: bool,
     /// Whether the agent may have config that convene cannot read, such as its TLS settings.
     pub may_lack_config: bool,
+    /// Whether `retry_join` has an entry that only Consul can resolve.
+    pub has_unresolved_joins: bool,
     /// The effective server count, derived from `user_expect` and the StatefulSet's replicas.
     pub expect: Expect,
     /// The user-configured `bootstrap_expect`.
@@ -120,6 +126,15 @@ pub struct StartFacts<'a> {
     /// Whether an agent flag makes an empty server bootstrap alone, regardless of the decision.
     pub forces_bootstrap: bool,
     pub volume: VolumeRecord,
+    /// The UID of the PVC that the server mounts. `None` unless there is a marker.
+    pub claim_uid: Option<&'a String>,
+    /// Where the volume's log and snapshots end. `None` if that is unreadable, or was not
+    /// [needed](reverted::recorded_position).
+    pub last_position: Option<LogPosition>,
+    /// When an agent last ran on this volume, if Consul has recorded that. It does so at the
+    /// agent's start, and then every hour.
+    pub last_run_unix: Option<u64>,
+    pub now_unix: u64,
     /// The data on a volume that has no Raft log. Always `None` if it has one.
     pub leftovers: Option<Leftovers>,
     pub node_id_file: NodeIdFile,
@@ -141,7 +156,7 @@ pub struct StartFacts<'a> {
     /// The StatefulSet's other Pods, if `--discover` has replaced that source and this server
     /// [counts them](counts_siblings). They are never joined.
     pub siblings: Discovery,
-    /// The time since discovery started.
+    /// The time since discovery started, or since the wait for the [first Pod](first_pod) ended.
     pub waited: Duration,
 }
 
@@ -200,6 +215,11 @@ impl StartFacts<'_> {
     /// The volume's state file.
     pub fn state(&self) -> Option<&PersistedState> {
         self.volume.state.as_ref()
+    }
+
+    /// Whether the agent may join servers that convene cannot find.
+    fn may_miss_servers(&self) -> bool {
+        self.has_unresolved_joins || self.may_lack_config
     }
 
     /// Whether a Raft peer has one of this server's addresses.
@@ -262,7 +282,7 @@ impl Rule {
 /// Returns what a starting server does next.
 pub fn decide(facts: &StartFacts<'_>) -> Decision {
     let decision = match (apply_rules(facts), &facts.leftovers) {
-        (Decision::Start(start), Some(leftovers)) if start.bootstrap_expect.is_some() => {
+        (Decision::Start(start), Some(leftovers)) if missing_log::replaces(start, facts) => {
             missing_log::decide(facts, leftovers)
         }
         (decision, _) => decision,
@@ -276,30 +296,40 @@ pub fn decide(facts: &StartFacts<'_>) -> Decision {
     if would_lead_second_cluster(facts, start) {
         return wait(
             Reason::BootstrapForced,
-            "this server has no data, so the flag -bootstrap or -bootstrap-expect=1 would make it \
-             lead a cluster of its own, separate from the other servers. Remove that flag from \
-             the commands of both containers, and pass the number of servers to convene, as in \
-             --expect=3. Then delete this Pod",
+            "remove the flag -bootstrap or -bootstrap-expect=1 from the commands of both \
+             containers, and pass the number of servers to convene, as in --expect=3. Then delete \
+             this Pod. This server waits, because it has no data, and that flag would make it \
+             lead a cluster of its own",
         );
     }
     decision
 }
 
-/// Whether this server starts with its data regardless of its peers' responses, so that it need not
-/// wait for unresponsive ones. `facts.waited` must be zero, so that no timeout has expired. False
-/// during a pending recovery, because a peer's response can cancel the recovery.
-pub fn starts_regardless_of_peers(facts: &StartFacts<'_>) -> bool {
+/// Whether this server starts with its data unless that belongs to [another cluster](other_cluster),
+/// so that only the discovered peers matter. `facts` must have no peers yet, and `facts.waited` must
+/// be zero, so that no timeout has expired. False during a pending recovery, because a peer's
+/// response can cancel the recovery.
+pub fn resumes_with_data(facts: &StartFacts<'_>) -> bool {
     facts.state().is_some_and(|state| state.in_cluster)
         && !facts.volume.has_peers_json
         && decide(facts) == Decision::Start(Rule::Data.start())
 }
 
-/// Whether this server waits to find out whether a cluster exists, and its siblings can answer that.
-/// They cannot if discovery excludes this server, because it then names other servers to join.
+/// Whether this server [resumes with its data](resumes_with_data) whatever its peers respond, so
+/// that it need not wait for slow ones.
+pub fn starts_regardless_of_peers(facts: &StartFacts<'_>) -> bool {
+    resumes_with_data(facts) && !other_cluster::may_apply(facts)
+}
+
+/// Whether the decision depends on the StatefulSet's other Pods. That is so for [reverted] data, and
+/// while this server waits to find out whether a cluster exists. Its siblings cannot answer that if
+/// discovery excludes this server, because it then names other servers to join.
 pub fn counts_siblings(facts: &StartFacts<'_>) -> bool {
-    facts.discovery.includes_self
-        && !facts.discovery.has_cluster()
-        && matches!(decide(facts), Decision::Wait(blocker) if blocker.reason == Reason::PeerUnknown)
+    reverted::is_reverted(facts)
+        || facts.discovery.includes_self
+            && !facts.discovery.has_cluster()
+            && !facts.volume.has_data
+            && matches!(decide(facts), Decision::Wait(it) if it.reason == Reason::PeerUnknown)
 }
 
 /// Whether a flag makes the agent form a cluster alone, although this start is meant to join one.
@@ -328,7 +358,9 @@ fn apply_rules(facts: &StartFacts<'_>) -> Decision {
     let peer_has_cluster = facts.discovery.has_cluster();
     match (facts.volume.has_data, peer_has_cluster) {
         (true, _) if is_stale(facts) => with_stale_data(facts),
+        (true, _) if let Some(decision) = reverted::decide(facts) => decision,
         (true, _) if let Some(blocker) = other_cluster::blocker(facts) => Decision::Wait(blocker),
+        (true, _) if let Some(decision) = other_cluster::wait_for_response(facts) => decision,
         (true, _) => Decision::Start(with_data(facts, peer_has_cluster)),
         (false, true) => join(facts),
         (false, false) if facts.marker.has_cluster() => wait_for_data(facts),
@@ -412,26 +444,30 @@ fn has_marker_wait_timed_out(facts: &StartFacts<'_>) -> bool {
 }
 
 /// Returns the plan to use if the operator overrides the wait for `blocker`, or `None` if that wait
-/// cannot be overridden. An empty server never bootstraps this way, but may take over its
-/// predecessor's vote. Data that is known to be stale, and the volume of another server or cluster,
-/// are never started.
+/// cannot be overridden. An empty server may take over its predecessor's vote this way, but
+/// bootstraps only if it waits for the [first Pod](first_pod). The volume of another server or
+/// cluster is never started, and neither is stale data, unless it is merely [reverted].
 pub fn start_now(facts: &StartFacts<'_>, blocker: &Failure) -> Option<StartPlan> {
-    let may_start = if facts.volume.has_data {
-        blocker.reason == Reason::ClusterMarkerUnreadable && other_cluster::blocker(facts).is_none()
-    } else {
-        blocker.reason.can_be_overridden()
+    let may_start = match blocker.reason {
+        reason if !facts.volume.has_data => reason.can_be_overridden(),
+        Reason::ClusterMarkerUnreadable => other_cluster::blocker(facts).is_none(),
+        Reason::VolumeOutdated => reverted::is_reverted(facts) && !is_stale(facts),
+        _ => false,
     };
-    let start = Rule::StartNow.start();
+    let start = first_pod::forced_start(facts)
+        .filter(|_| blocker.reason == Reason::PeerUnknown)
+        .unwrap_or(Rule::StartNow.start());
     let is_safe =
         node_id::refusal(facts, start).is_none() && !would_lead_second_cluster(facts, start);
     (may_start && is_safe).then_some(start)
 }
 
-/// Whether to suggest [`start_now`] to the operator. Without a leader, an empty server helps only
-/// if it completes a majority in its predecessor's place. It cannot help a cluster that has not
-/// formed yet.
-pub fn should_suggest_start_now(facts: &StartFacts<'_>, blocker: &Failure) -> bool {
+/// Returns the plan of [`start_now`] if it is worth suggesting to the operator. Without a leader, an
+/// empty server helps only if it completes a majority in its predecessor's place.
+pub fn suggested_start_now(facts: &StartFacts<'_>, blocker: &Failure) -> Option<StartPlan> {
+    let start = start_now(facts, blocker)?;
     let would_help = match blocker.reason {
+        _ if start.bootstrap_expect.is_some() => first_pod::can_form_without(facts),
         Reason::ClusterMarkerExists => false,
         Reason::RaftLogMissing => facts
             .leftovers
@@ -440,10 +476,12 @@ pub fn should_suggest_start_now(facts: &StartFacts<'_>, blocker: &Failure) -> bo
         Reason::PeerUnknown | Reason::DiscoveryFailed => {
             facts.marker.has_cluster() || facts.discovery.has_cluster()
         }
-        Reason::NoLeader => inherits_vote(facts) && vote::completes_majority(facts),
+        Reason::NoLeader | Reason::QuorumLost => {
+            inherits_vote(facts) && vote::completes_majority(facts)
+        }
         _ => true,
     };
-    would_help && start_now(facts, blocker).is_some()
+    would_help.then_some(start)
 }
 
 /// Returns the destructive repair that ends the wait for `blocker` if another server's data is
@@ -634,11 +672,19 @@ fn is_stale(facts: &StartFacts<'_>) -> bool {
 
 /// Whether the data would be stale if the volume had this node ID.
 fn is_stale_with(facts: &StartFacts<'_>, node_id: Option<&str>) -> bool {
-    let is_superseded = facts
-        .marker
-        .marker()
-        .is_some_and(|marker| marker.is_stale(facts.pod_name, node_id, facts.state()));
-    !facts.volume.has_peers_json && (is_superseded || facts.peer_on_old_claim.is_some())
+    is_superseded_with(facts, node_id)
+        || !facts.volume.has_peers_json && facts.peer_on_old_claim.is_some()
+}
+
+/// Whether the marker proves that the data is stale. A copy on a new PVC only may be.
+fn is_superseded(facts: &StartFacts<'_>) -> bool {
+    is_superseded_with(facts, facts.volume.node_id.as_deref())
+}
+
+fn is_superseded_with(facts: &StartFacts<'_>, node_id: Option<&str>) -> bool {
+    let marker = facts.marker.marker();
+    !facts.volume.has_peers_json
+        && marker.is_some_and(|marker| marker.is_stale(facts.pod_name, node_id, facts.state()))
 }
 
 /// Names the command that recovers from a lost quorum. `rescue` works only on a StatefulSet.

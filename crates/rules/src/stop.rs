@@ -7,7 +7,9 @@
 //!              ┌───────────────────────────────┼───────────────────────────────┐
 //!            Leave                          Restart                           Stop
 //!              │                               │                               │
-//!     transfer leadership          let scaled-down servers leave               │
+//!     transfer leadership                      │                               │
+//!              │                               │                               │
+//! let scaled-down servers leave    let scaled-down servers leave               │
 //!              │                               │                               │
 //!    take the restart lock           take the restart lock                     │
 //!              │                               │                               │
@@ -48,11 +50,13 @@
 //! | | situation | step |
 //! |---|---|---|
 //! | | The Raft peers are unknown. | Wait while there is time. |
+//! | | This server is scaled down, and has the only vote. | Join the remaining servers as they return, until 15 s remain or the StatefulSet shuts down. |
 //! | | All other servers have left. | Wait up to 9 s for them to exit, and keep the vote. |
 //! | * | The cluster cannot commit even with this server. | Keep the vote, and report a failure. |
 //! | * | convene lacks permission to read the StatefulSet. | See "The first ordinal" below. |
 //! | | This server is the leader. | Transfer leadership to a lower ordinal. |
 //! | | Services may still route requests to this Pod. | Wait. |
+//! | * | A scaled-down server needs this server's vote to leave. | Wait, as in a restart. If all other voters are scaled down, wait until 5 s remain, and keep the vote. |
 //! | * | The Pods of all other servers are terminating too. | Keep the vote. |
 //! | | This server does not hold the restart lock. | Request it as above, until 15 s remain. |
 //! | * | Another server still holds the restart lock after that. | Cancel the leave. |
@@ -132,6 +136,7 @@ pub enum WaitReason {
     RestartLock,
     Promotion,
     OtherLeave,
+    RemainingServer,
     Restore,
     RaftPeers,
     ExternalVoters,
@@ -171,7 +176,7 @@ pub enum KeepVoteReason {
     NotInCluster,
 
     // The whole cluster is shutting down, or may be.
-    /// All other servers have left.
+    /// All other servers have left, or are scaled down.
     LastServer,
     /// The Pods of all other servers are terminating too.
     AllTerminating,

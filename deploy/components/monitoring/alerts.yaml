@@ -23,6 +23,15 @@ spec:
           annotations:
             summary: Prometheus has no metrics of any Consul server, so no other alert can fire.
             runbook: docs/monitoring.md#consulmetricsmissing
+        - alert: ConveneNeedsOperator
+          expr: |
+            max by (namespace, pod, reason) (convene_waiting)
+            and on (namespace, pod) (convene_needs_operator == 1)
+          for: 2m
+          labels: {severity: critical}
+          annotations:
+            summary: "{{ $labels.pod }} in {{ $labels.namespace }} cannot start until an operator acts, with the reason {{ $labels.reason }}."
+            runbook: docs/monitoring.md#conveneneedsoperator
         - alert: ConveneWaits
           expr: max by (namespace, pod, reason) (convene_waiting) == 1
           for: 5m

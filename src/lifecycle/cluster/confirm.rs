@@ -12,6 +12,7 @@ use super::{pending_recovery, restart_lock};
 use crate::lifecycle::context::Context;
 use crate::lifecycle::kubernetes::if_allowed;
 use crate::lifecycle::observe::LocalAgent;
+use crate::volume::unix_time;
 use convene_consul::{AgentClient, RaftPeer};
 use convene_report::Reason;
 use convene_rules::cluster::committed::{RaftSample, committed_peers};
@@ -39,21 +40,26 @@ pub async fn confirm_ready(context: &Context) -> Result<(), Error> {
 /// Runs periodically while the server is ready, and only writes what has changed.
 pub async fn save_cluster(context: &Context) -> Result<(), Error> {
     pending_recovery::cancel_if_leader_exists(context).await?;
-    let state = context.data.state()?.unwrap_or_default();
+    let state = context.state();
     let agent_client = &context.agent_client().await;
     let _ = disable_cleanup(context, agent_client).await;
     remove_scaled_down_peers(context, agent_client).await;
     warn_if_pvc_terminating(context).await;
     let agent = agent_client.agent_self().await.ok();
+    let local = LocalAgent::new(&context.config, &context.consul, state.advertise);
+    let last_log = match &agent {
+        Some(agent) => agent.last_log_position(),
+        // The server port needs no ACL token.
+        None => local.server_status().await.and_then(|it| it.last_log),
+    };
     let ready = ReadyView {
         raft_peers: agent.map(|agent| agent.raft_peers()),
+        last_log,
+        now_unix: unix_time(),
         // Leadership only matters while the marker has not yet recorded a `convene recover` on this
         // volume, so skip the query otherwise.
         is_leader: state.recovery.is_some_and(|recovery| recovery.unrecorded)
-            && LocalAgent::new(&context.config, &context.consul, state.advertise)
-                .own_view()
-                .await
-                .is_leader(),
+            && local.own_view().await.is_leader(),
         cluster_id: new_id(),
     };
     let marker = record(context, |ledger| ledger.ready(&ready)).await?;

@@ -4,10 +4,12 @@
 use super::peers_json;
 use super::record::{Error, update_volume};
 use crate::lifecycle::context::Context;
-use crate::volume::RecoverySpace;
+use crate::volume::{DataDir, RecoverySpace};
+use convene_consul::LogPosition;
 use convene_consul::raft_files::{
-    CHUNKED_ENTRY_PROBLEM, DAMAGED_LOG_PROBLEM, ELECTION_ADVICE, Replay,
+    CHUNKED_ENTRY_PROBLEM, DAMAGED_LOG_PROBLEM, ELECTION_ADVICE, LogStore, Replay,
 };
+use convene_report::quoted;
 use convene_report::{Failure, Reason, error_chain};
 use tracing::warn;
 
@@ -53,11 +55,23 @@ pub async fn recovery_crash_blocker(context: &Context) -> Option<Failure> {
     }
     log.would_crash().then(|| {
         let message = format!(
-            "waiting until you remove raft/peers.json, because this server {CHUNKED_ENTRY_PROBLEM}. \
+            "remove raft/peers.json. This server waits, because it {CHUNKED_ENTRY_PROBLEM}. \
              {ELECTION_ADVICE}"
         );
         Failure::new(Reason::RecoveryWouldCrash, message)
     })
+}
+
+/// Returns a failure if a recovery would lose the writes in a snapshot that convene has moved aside.
+/// `agent_log` is the last log entry of a running agent, which keeps its log locked.
+pub fn moved_snapshot_blocker(data: &DataDir, agent_log: Option<LogPosition>) -> Option<Failure> {
+    let moved = data.moved_snapshot()?;
+    let stored_log = data.read_raft(|path| LogStore::open(path)?.last_entry_up_to(u64::MAX));
+    let position = agent_log
+        .max(stored_log.ok().flatten())
+        .max(data.newest_snapshot().ok().flatten());
+    let choices = moved.choices_if_newer(position, &quoted(&data.path.to_string_lossy()))?;
+    Some(Failure::new(Reason::MovedSnapshotNewer, choices))
 }
 
 /// Archives a copy of the Raft log if applying `peers.json` could lose entries.

@@ -4,7 +4,7 @@
 use super::marker;
 use super::peers_json;
 use crate::lifecycle::context::Context;
-use crate::volume::{self, CANCELLED_PEERS_JSON, DataDir, NODE_ID, PEERS_JSON};
+use crate::volume::{self, ALL_STATE, CANCELLED_PEERS_JSON, DataDir, NODE_ID, PEERS_JSON};
 use convene_report::{Failure, Reason};
 use convene_rules::cluster::ledger::{Ledger, VolumeRecord, WriteFirst};
 use convene_rules::cluster::marker::MarkerStatus;
@@ -204,7 +204,7 @@ pub fn read_volume(data: &DataDir) -> Result<VolumeRecord, volume::Error> {
 fn write_volume(context: &Context, old: &VolumeRecord, new: &VolumeRecord) -> Result<(), Error> {
     let data = &context.data;
     if old.has_data && !new.has_data {
-        archive(data)?;
+        archive(data, &ALL_STATE)?;
     }
     if let Some(id) = &new.node_id {
         data.write(NODE_ID, id)?;
@@ -229,9 +229,9 @@ fn write_volume(context: &Context, old: &VolumeRecord, new: &VolumeRecord) -> Re
     Ok(())
 }
 
-/// Moves all of a server's data to the archive, so that it starts empty.
-pub fn archive(data: &DataDir) -> Result<(), Error> {
-    let directory = data.archive().map_err(Error::Archive)?;
+/// Moves entries of the data directory to the archive, so that the server starts empty.
+pub fn archive(data: &DataDir, names: &[&str]) -> Result<(), Error> {
+    let directory = data.archive(names).map_err(Error::Archive)?;
     info!(reason = %Reason::DataArchived, directory = %directory.display(), "archived stale data");
     Ok(())
 }

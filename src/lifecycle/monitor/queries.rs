@@ -198,9 +198,9 @@ impl AgentObserver {
         };
         // The check reads and writes the volume. That I/O may hang, so run the check on its own
         // thread.
-        let this = Arc::clone(self);
+        let (this, advertise) = (Arc::clone(self), self.state().address.current());
         let result = SerialExecutor::default()
-            .run(async move || vote::check(&this.config, &this.consul, leader).await)
+            .run(async move || vote::check(&this.config, &this.consul, advertise, leader).await)
             .await;
         self.state().record_voter_check(result);
     }

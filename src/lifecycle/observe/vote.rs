@@ -34,16 +34,19 @@ pub fn check_agent_is_local(
 /// Checks that the leader lists this server as a voter at its current address, and that the server
 /// has applied the leader's log. If the token may not read the Raft configuration, being a Raft
 /// peer is sufficient, after any wait for its [`promotion`]. Returns a one-line summary.
+/// `advertise` takes precedence over the state file, which is outdated if the volume is full.
 pub async fn check(
     config: &Config,
     agent: &AgentClient,
+    advertise: Option<IpAddr>,
     leader: SocketAddr,
 ) -> Result<String, VoterCheckError> {
     let data = DataDir::open(config.data_dir()).ok();
-    let state = data
+    let mut state = data
         .as_ref()
         .and_then(|data| data.state().ok()?)
         .unwrap_or_default();
+    state.advertise = advertise.or(state.advertise);
     let (agent_self, configuration) = tokio::join!(agent.agent_self(), agent.raft_configuration());
     let agent_self = match agent_self {
         // ACL tokens are replicated through the Raft log. A restarted server learns of the leader

@@ -85,6 +85,7 @@ pub(super) async fn find(search: Search<'_>, own_ips: &BTreeSet<IpAddr>) -> Disc
         if *source == Source::StatefulSet {
             stateful_set_ips.extend(discovery.peers.iter().flat_map(Peer::all_addresses));
             merged.replicas = discovery.replicas;
+            merged.first_pod = discovery.first_pod;
             merged.creates_pods_in_order = discovery.creates_pods_in_order;
         } else if are_outside_stateful_set(&discovery.peers, &stateful_set_ips) {
             merged.has_external_server = true;
@@ -159,6 +160,7 @@ async fn siblings(search: Search<'_>) -> Result<Discovery, AnyError> {
             let Range { start, end } = ordinals(&stateful_set);
             (first_ordinal, pod_api) = (start, &context.kube);
             discovery.replicas = Some(end - start);
+            discovery.first_pod = Some(format!("{}-{start}", ordinal.stateful_set));
             discovery.includes_self = true;
             let policy = stateful_set.spec.and_then(|it| it.pod_management_policy);
             discovery.creates_pods_in_order = policy.as_deref() == Some("OrderedReady");
@@ -300,7 +302,7 @@ pub async fn service_by_api(
     pod: &str,
 ) -> Result<PerPodService, kubernetes::Error> {
     let service = kube.get::<Service>(pod).await?;
-    let mut service = service.as_ref().map(parse_service).unwrap_or_default();
+    let mut service = service.as_ref().map_or_default(parse_service);
     service.addresses = sort_by_family(config, service.addresses);
     Ok(service)
 }

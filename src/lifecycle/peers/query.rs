@@ -176,7 +176,7 @@ async fn diagnose_failure(
         ),
         _ => format!("is running, but does not respond: {error}"),
     };
-    (PeerStatus::Unknown(why), None)
+    (PeerStatus::Stalled(why), None)
 }
 
 /// Returns `None` if `text` is not a greeting.

@@ -8,12 +8,15 @@ use crate::lifecycle::cluster::record::{
 };
 use crate::lifecycle::context::Context;
 use crate::settings::Container;
-use crate::volume::{self, StateFile};
+use crate::volume::{self, ALL_STATE, DataDir, MOVED_SNAPSHOT, RAFT_STATE, StateFile};
 use convene_report::{Failure, Reason};
 use convene_rules::cluster::ledger::AgentStart;
 use convene_rules::cluster::marker::MarkerStatus;
-use convene_rules::start::commit::{abandons_node_id, recheck, requires_marker_write, votes};
+use convene_rules::start::commit::{
+    abandons_node_id, keeps_agent_state, recheck, requires_marker_write, votes,
+};
 use convene_rules::start::node_id::lost_id;
+use convene_rules::start::reverted::is_reverted;
 use convene_rules::start::{Decision, StartFacts, StartPlan, wait};
 use convene_rules::volume::{PersistedState, SavedAccess};
 use tracing::warn;
@@ -27,17 +30,20 @@ pub(super) async fn record_start(
     facts: &StartFacts<'_>,
     address: &Advertised,
 ) -> Result<Decision, Failure> {
-    if !facts.volume.has_data && must_archive_remains(context, start, facts)? {
-        archive(&context.data)?;
+    let remains = remains_to_archive(&context.data, start, facts)?;
+    if !remains.is_empty() {
+        archive(&context.data, &remains)?;
     }
     let agent_start = AgentStart {
         archive: start.archive,
         votes: votes(start, facts),
+        is_reverted: is_reverted(facts),
         node_id: node_id::source(&context.config, start, facts),
         lost_node_id: lost_id(facts, start).map(str::to_owned),
         cluster_id: new_id(),
         settings: state_to_persist(context, address, start.bootstrap_expect),
     };
+    context.set_start_settings(agent_start.settings.clone());
     let was_marker_read = !matches!(facts.marker, MarkerStatus::Unreadable(_));
     match try_record_start(context, start, &agent_start, facts).await {
         Ok(decision) => return Ok(decision),
@@ -60,19 +66,23 @@ pub(super) async fn record_start(
     Ok(Decision::Start(start))
 }
 
-/// Whether a volume without a log must be archived, so that the server really starts empty. The
+/// Returns what a volume without a log must archive, so that the server really starts empty. The
 /// rules allow no bootstrap if its Raft files include data. Another server's volume is dangerous
 /// even without those, because the agent would rejoin the members that `serf` lists.
-fn must_archive_remains(
-    context: &Context,
+fn remains_to_archive(
+    data: &DataDir,
     start: StartPlan,
     facts: &StartFacts<'_>,
-) -> Result<bool, volume::Error> {
-    if start.archive || abandons_node_id(start, facts) {
-        context.data.has_consul_state()
+) -> Result<Vec<&'static str>, volume::Error> {
+    data.existing(if facts.volume.has_data {
+        &[]
+    } else if keeps_agent_state(start, facts) {
+        &RAFT_STATE
+    } else if start.archive || abandons_node_id(start, facts) || data.has_nonempty_raft_dir()? {
+        &ALL_STATE
     } else {
-        context.data.has_nonempty_raft_dir()
-    }
+        &[MOVED_SNAPSHOT]
+    })
 }
 
 /// Records the start, and retries on write conflicts for as long as the start remains valid.
@@ -92,7 +102,13 @@ async fn try_record_start(
             .await?
         {
             RecordOutcome::Done(_) => return Ok(Decision::Start(start)),
-            RecordOutcome::Forbidden(why) => return Ok(wait(Reason::ClusterMarkerRefused, why)),
+            RecordOutcome::Forbidden(why) => {
+                let message = format!(
+                    "change the quota, admission policy or Role that this error names. The server \
+                     waits, because convene {why}"
+                );
+                return Ok(wait(Reason::ClusterMarkerRefused, message));
+            }
             RecordOutcome::Retry(marker) => marker,
         };
         let decision = recheck(start, &facts);

@@ -2,21 +2,26 @@
 //! Read-only.
 
 use super::advertise::Advertised;
-use super::{node_id, other_cluster};
+use super::reverted::PositionReader;
+use super::{SERVER_METADATA_FILE, node_id, other_cluster};
 use crate::lifecycle::cluster::claims;
 use crate::lifecycle::cluster::record::read_volume;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::gossip;
 use crate::lifecycle::peers::Search;
 use crate::settings::Config;
-use crate::volume::{self, StateFile};
+use crate::volume::{self, DataDir, StateFile, unix_time};
 use convene_consul::config::source::Source;
 use convene_consul::raft_files::Leftovers;
 use convene_report::Failure;
 use convene_rules::cluster::marker::MarkerStatus;
 use convene_rules::discovery::{Discovery, Peer};
-use convene_rules::start::{Expect, StartFacts, counts_siblings, starts_regardless_of_peers};
+use convene_rules::start::reverted::recorded_position;
+use convene_rules::start::{
+    Expect, StartFacts, counts_siblings, first_pod, resumes_with_data, starts_regardless_of_peers,
+};
 use futures_util::future::join_all;
+use serde_json::Value;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -34,93 +39,142 @@ const QUICK_DISCOVERY_TIMEOUT: Duration = Duration::from_secs(1);
 const POD_IP_TIMEOUT: Duration = Duration::from_secs(5);
 const POD_IP_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Reads the volume, queries the peers, and returns the input for [`convene_rules::start`].
-/// `start_time` is when discovery started.
-pub(super) async fn observe<'a>(
-    context: &'a Context,
-    mut marker: MarkerStatus,
-    address: &Advertised,
+/// Gathers the facts for each round of one wait.
+pub(super) struct FactFinder {
+    /// When discovery started.
     start_time: Instant,
-) -> Result<StartFacts<'a>, Failure> {
-    let mut volume = read_volume(&context.data)?;
-    let state_file_error = match context.data.state_file()? {
-        StateFile::Damaged(error) => Some(error.to_string()),
-        StateFile::Missing | StateFile::Read(_) => None,
-    };
-    let mut peer_on_old_claim = None;
-    if let Some(state) = &volume.state {
-        match claims::peer_on_old_claim(context, state).await {
-            Ok(peer) => peer_on_old_claim = peer,
-            // If the PVCs cannot be read, this volume may be a stale copy whatever the marker
-            // records, so treat the marker as unreadable.
-            Err(error) => marker = MarkerStatus::Unreadable(error.to_string()),
+    /// The origin of [`StartFacts::waited`].
+    timeouts_start: Instant,
+    /// The last known [`Discovery::first_pod`], so that a failed request does not end the wait for it.
+    first_pod: Option<String>,
+    position_reader: PositionReader,
+}
+
+impl FactFinder {
+    pub(super) fn new() -> Self {
+        let now = Instant::now();
+        Self {
+            start_time: now,
+            timeouts_start: now,
+            first_pod: None,
+            position_reader: PositionReader::default(),
         }
     }
-    let config = &context.config;
-    let mut own_addresses = config.own_addresses();
-    own_addresses.extend(address.ip.iter().chain(&address.service_ips));
-    let node_id_file = node_id::file(&context.data, &volume);
-    let (stored_id, leftovers) = if volume.has_data {
-        (volume.node_id.clone(), Ok(None))
-    } else {
-        (None, context.data.read_raft(Leftovers::read))
-    };
-    volume.node_id = config.agent().node_id().or(volume.node_id);
-    let mut facts = StartFacts {
-        pod_name: config.pod_name(),
-        node_name: config.node_name(),
-        identity: config.identity(),
-        own_addresses,
-        has_own_service: address.has_stable_address && config.namespace().is_some(),
-        may_lack_config: config.may_be_incomplete(),
-        expect: Expect::Unknown,
-        user_expect: config.expect(),
-        adopt_volume: config.adopt_volume(),
-        forces_bootstrap: config.overrides().bootstraps_alone(),
-        node_id_file,
-        node_id_setting: node_id::setting(config),
-        overridden_node_id: stored_id.filter(|id| Some(id) != volume.node_id.as_ref()),
-        volume,
-        leftovers: None,
-        state_file_error,
-        peer_on_old_claim,
-        marker,
-        other_cluster_record: other_cluster::read_record(&context.data),
-        stored_peers: Vec::new(),
-        discovery: Discovery::default(),
-        siblings: Discovery::default(),
-        waited: Duration::ZERO,
-    };
-    let mut discovery = find_servers(context, &facts, start_time).await;
-    facts.leftovers = match leftovers {
-        Ok(leftovers) => leftovers,
-        // The server can only join that leader, and then archives whatever it has left.
-        Err(_) if discovery.leader().is_some() => None,
-        Err(error) => return Err(unreadable_leftovers(error)),
-    };
-    if let Some(marker) = facts.marker.marker() {
-        facts
-            .own_addresses
-            .extend(discovery.merge_recorded_addresses(&marker.addresses, facts.pod_name));
+
+    /// Reads the volume, queries the peers, and returns the input for [`convene_rules::start`].
+    pub(super) async fn observe<'a>(
+        &mut self,
+        context: &'a Context,
+        mut marker: MarkerStatus,
+        address: &Advertised,
+    ) -> Result<StartFacts<'a>, Failure> {
+        let mut volume = read_volume(&context.data)?;
+        let state_file_error = match context.data.state_file()? {
+            StateFile::Damaged(error) => Some(error.to_string()),
+            StateFile::Missing | StateFile::Read(_) => None,
+        };
+        let mut peer_on_old_claim = None;
+        if let Some(state) = &volume.state {
+            match claims::peer_on_old_claim(context, state).await {
+                Ok(peer) => peer_on_old_claim = peer,
+                // If the PVCs cannot be read, this volume may be a stale copy whatever the marker
+                // records, so treat the marker as unreadable.
+                Err(error) => marker = MarkerStatus::Unreadable(error.to_string()),
+            }
+        }
+        let config = &context.config;
+        let mut own_addresses = config.own_addresses();
+        own_addresses.extend(address.ip.iter().chain(&address.service_ips));
+        let node_id_file = node_id::file(&context.data, &volume);
+        let (stored_id, leftovers) = if volume.has_data {
+            (volume.node_id.clone(), Ok(None))
+        } else {
+            (None, context.data.read_raft(Leftovers::read))
+        };
+        volume.node_id = config.agent().node_id().or(volume.node_id);
+        let claim_uid = match marker {
+            MarkerStatus::Present(_) => context.pvc().await.map(|claim| &claim.uid),
+            MarkerStatus::Unused | MarkerStatus::Unreadable(_) => None,
+        };
+        let mut facts = StartFacts {
+            pod_name: config.pod_name(),
+            node_name: config.node_name(),
+            identity: config.identity(),
+            own_addresses,
+            has_own_service: address.has_stable_address && config.namespace().is_some(),
+            may_lack_config: config.may_be_incomplete(),
+            has_unresolved_joins: config.has_unresolved_joins(),
+            expect: Expect::Unknown,
+            user_expect: config.expect(),
+            adopt_volume: config.adopt_volume(),
+            forces_bootstrap: config.overrides().bootstraps_alone(),
+            node_id_file,
+            node_id_setting: node_id::setting(config),
+            overridden_node_id: stored_id.filter(|id| Some(id) != volume.node_id.as_ref()),
+            volume,
+            claim_uid,
+            last_position: None,
+            last_run_unix: last_run(&context.data),
+            now_unix: unix_time(),
+            leftovers: None,
+            state_file_error,
+            peer_on_old_claim,
+            marker,
+            other_cluster_record: other_cluster::read_record(&context.data),
+            stored_peers: Vec::new(),
+            discovery: Discovery::default(),
+            siblings: Discovery::default(),
+            waited: Duration::ZERO,
+        };
+        if let Some(recorded) = recorded_position(&facts) {
+            facts.last_position = self.position_reader.read(&context.data, recorded).await;
+        }
+        let mut discovery = find_servers(context, &facts, self.start_time).await;
+        self.first_pod = discovery.first_pod.or(self.first_pod.take());
+        // If the agents listen on another network, the first Pod never responds at its Pod IP.
+        discovery.first_pod = self
+            .first_pod
+            .clone()
+            .filter(|_| config.listens_at_pod_ip());
+        facts.leftovers = match leftovers {
+            Ok(leftovers) => leftovers,
+            // The server can only join that leader, and then archives whatever it has left.
+            Err(_) if discovery.leader().is_some() => None,
+            Err(error) => return Err(unreadable_leftovers(error)),
+        };
+        if let Some(marker) = facts.marker.marker() {
+            facts
+                .own_addresses
+                .extend(discovery.merge_recorded_addresses(&marker.addresses, facts.pod_name));
+        }
+        if !facts.volume.has_data {
+            add_node_names(context, &mut discovery).await;
+        }
+        let mut facts = StartFacts {
+            expect: Expect::new(
+                config.expect(),
+                config.ordinal(),
+                config.has_unresolved_joins(),
+                &discovery,
+            ),
+            discovery,
+            waited: self.timeouts_start.elapsed(),
+            ..facts
+        };
+        if counts_siblings(&facts) {
+            facts.siblings = find_siblings(context, &facts.own_addresses).await;
+        }
+        if first_pod::awaited(&facts).is_some() {
+            self.timeouts_start = Instant::now();
+        }
+        Ok(facts)
     }
-    if !facts.volume.has_data {
-        add_node_names(context, &mut discovery).await;
-    }
-    let mut facts = StartFacts {
-        expect: Expect::new(
-            config.expect(),
-            config.ordinal(),
-            config.has_unresolved_joins(),
-            &discovery,
-        ),
-        discovery,
-        waited: start_time.elapsed(),
-        ..facts
-    };
-    if counts_siblings(&facts) {
-        facts.siblings = find_siblings(context, &facts.own_addresses).await;
-    }
-    Ok(facts)
+}
+
+/// Returns the Unix time in Consul's `server_metadata.json`, if it can be read.
+fn last_run(data: &DataDir) -> Option<u64> {
+    let metadata: Value = serde_json::from_str(&data.read(SERVER_METADATA_FILE).ok()??).ok()?;
+    metadata.get("last_seen_unix")?.as_u64()
 }
 
 /// Queries the StatefulSet's other Pods, unless discovery has already done so. Needs a Role,
@@ -161,6 +215,10 @@ async fn find_servers(context: &Context, facts: &StartFacts<'_>, start_time: Ins
         let discovery = if starts_regardless_of_peers(facts) {
             search
                 .discover_with_timeout(&facts.own_addresses, QUICK_DISCOVERY_TIMEOUT)
+                .await
+        } else if resumes_with_data(facts) {
+            search
+                .discover_with_timeout(&facts.own_addresses, Duration::MAX)
                 .await
         } else {
             search.discover(&facts.own_addresses).await

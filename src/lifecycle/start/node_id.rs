@@ -109,8 +109,8 @@ fn diagnose_duplicate_identity(config: &Config, facts: &StartFacts<'_>) -> Optio
             return None;
         };
         let message = format!(
-            "waiting, because {} is already running with this server's {flag}. The value must be \
-             unique: remove that setting and restart this server",
+            "remove the setting {flag}, and restart this server. It waits, because the value must \
+             be unique, but {} is already running with it",
             peer.name
         );
         Some(Failure::new(reason, message))

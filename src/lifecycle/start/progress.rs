@@ -6,7 +6,9 @@ use crate::volume::{OTHER_CLUSTER, START_NOW};
 use convene_kubernetes::events::EventType;
 use convene_pod::{agent_container, init_container};
 use convene_report::log::LogRateLimiter;
+use convene_report::quoted;
 use convene_report::{Failure, Reason};
+use convene_rules::start::StartPlan;
 use k8s_openapi::api::core::v1::Pod;
 use std::time::Duration;
 use tokio::sync::OnceCell;
@@ -30,8 +32,8 @@ const LAST_RESORT_DELAY: Duration = Duration::from_secs(60);
 pub(super) struct LastResorts {
     /// See [`convene_rules::start::destructive_repair`].
     pub repair: Option<String>,
-    /// Whether creating the [`START_NOW`] file would help.
-    pub start_now: bool,
+    /// How the server would start after the creation of [`START_NOW`], if that would help.
+    pub start_now: Option<StartPlan>,
 }
 
 impl LastResorts {
@@ -105,33 +107,35 @@ impl<'a> WaitReporter<'a> {
         Some(container?.name.clone())
     }
 
-    /// Returns the command with which the operator runs `program` on a file of the volume.
-    async fn command_on_file(&self, program: &str, file: &str) -> String {
+    /// Returns the command with which the operator runs `program` on files of the volume.
+    async fn command_on_files(&self, program: &str, files: &[&str]) -> String {
         let Context { config, data, .. } = self.context;
-        let path = data.path.join(file);
-        let path = path.display();
+        let paths = |root: &str| {
+            let path = |file| quoted(&format!("{root}{}", data.path.join(file).display()));
+            files.iter().map(path).collect::<Vec<_>>().join(" ")
+        };
         let container = self
             .container
             .get_or_init(|| self.container_name())
             .await
             .as_deref();
         match config.namespace() {
-            None => format!("{program} {path}"),
+            None => format!("{program} {}", paths("")),
             // convene's image has no other programs, so use a busybox debug container. It needs the
             // `general` profile, because `restricted` would refuse to run busybox in a Pod without
             // `runAsUser`.
             Some(namespace) if config.container() == Container::Init => format!(
                 "kubectl debug --namespace={namespace} {} --profile=general --image=busybox \
-                 --target={} -- {program} /proc/1/root{path}",
+                 --target={} -- {program} {}",
                 config.pod_name(),
-                container.unwrap_or("INIT_CONTAINER")
+                container.unwrap_or("INIT_CONTAINER"),
+                paths("/proc/1/root")
             ),
             Some(namespace) => format!(
-                "kubectl exec --namespace={namespace} {}{} -- {program} {path}",
+                "kubectl exec --namespace={namespace} {}{} -- {program} {}",
                 config.pod_name(),
-                container
-                    .map(|name| format!(" -c {name}"))
-                    .unwrap_or_default()
+                container.map_or_default(|name| format!(" -c {name}")),
+                paths("")
             ),
         }
     }
@@ -166,18 +170,26 @@ impl<'a> WaitReporter<'a> {
         if let Some(repair) = last_resorts.repair {
             message += &format!(". {repair}");
         }
-        if last_resorts.start_now {
+        if let Some(start) = last_resorts.start_now {
+            let effect = match start.bootstrap_expect {
+                Some(_) => {
+                    "hides any data on the missing Pods once enough servers form a new cluster"
+                }
+                None => "can lose writes but forms no new cluster",
+            };
             message += &format!(
-                ". To end this wait and start the agent now, which can lose writes but forms no \
-                 new cluster (see docs/runbook.md#a-pod-waits), run: {}",
-                self.command_on_file("touch", START_NOW).await
+                ". To end this wait and start the agent now, which {effect} (see \
+                 docs/runbook.md#a-pod-waits), run: {}",
+                self.command_on_files("touch", &[START_NOW]).await
             );
         }
         if reason == Reason::VolumeOfAnotherCluster {
             message += &format!(
-                ". To start with this volume's data, first remove the other cluster's servers, \
-                 and then run: {}",
-                self.command_on_file("rm", OTHER_CLUSTER).await
+                ". To join the running cluster as an empty server, run: {}. Only to keep this \
+                 volume's data instead, first remove the other cluster's servers, and then run: {}",
+                self.command_on_files("mv", &["raft", "raft.other-cluster"])
+                    .await,
+                self.command_on_files("rm", &[OTHER_CLUSTER]).await
             );
         }
         let now = Instant::now();
@@ -222,10 +234,14 @@ mod tests {
         ] {
             let all = LastResorts {
                 repair: Some(String::new()),
-                start_now: true,
+                start_now: Some(convene_rules::start::Rule::StartNow.start()),
             };
             let due = all.due(Duration::from_secs(seconds), has_cause);
-            assert_eq!((due.repair.is_some(), due.start_now), expected, "{seconds}");
+            assert_eq!(
+                (due.repair.is_some(), due.start_now.is_some()),
+                expected,
+                "{seconds}"
+            );
         }
     }
 }

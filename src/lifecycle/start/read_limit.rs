@@ -84,7 +84,7 @@ pub(super) async fn set(
     start: StartPlan,
 ) -> Option<WrittenLimit> {
     if !is_wanted(facts, options.setting)
-        || !may_have_log_to_apply(facts, start, context.config.has_unresolved_joins())
+        || !may_have_log_to_apply(facts, start)
         || context.data.exists(PEERS_JSON).unwrap_or(false)
     {
         return None;

@@ -82,7 +82,6 @@ pub(super) async fn write_config(
         join = join_targets.join(" "),
         "the agent can start now"
     );
-    context.set_stable_address(address.has_stable_address);
     Ok(RenderedConfig {
         argument: format!("-hcl={rendered}").into(),
         is_written,

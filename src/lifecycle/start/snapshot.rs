@@ -81,7 +81,7 @@ async fn try_remove_conflicting(context: &Context) -> Result<(), Box<dyn Error>>
 }
 
 /// Opens the log store, and waits up to [`LOCK_TIMEOUT`] if it is locked.
-async fn open_when_unlocked(data: &DataDir) -> Result<LogStore, volume::Error> {
+pub(super) async fn open_when_unlocked(data: &DataDir) -> Result<LogStore, volume::Error> {
     let deadline = Instant::now() + LOCK_TIMEOUT;
     let mut log = LogRateLimiter::default();
     loop {

@@ -12,11 +12,11 @@ use convene_consul::Member;
 use convene_consul::config::ports;
 use convene_kubernetes::Error;
 use convene_kubernetes::stateful_set::{Ordinal, ordinals};
-use convene_rules::stop::cause::{Cause, ShutdownMode};
+use convene_rules::stop::cause::{Cause, ShutdownMode, is_torn_down};
 use convene_rules::stop::observation::{LockResult, Observation, PendingLeave, Siblings};
 use convene_rules::stop::plan::{Denial, ServiceStatus};
 use convene_rules::stop::siblings::{
-    are_others_terminating, first_ordinal, is_absent_from_raft, pending_leave,
+    are_others_terminating, awaited_leaves, first_ordinal, is_absent_from_raft, pending_leave,
     pending_leave_from_gossip,
 };
 use convene_rules::stop::timing::QUICK_TIMEOUT;
@@ -39,13 +39,15 @@ impl Shutdown<'_> {
         let probes_for_stall = !params.is_permanent && self.started.elapsed() >= QUICK_TIMEOUT;
         let previous = self.progress.observed();
         let observed = observe_commits(self.context, &self.local, previous, probes_for_stall).await;
-        let (siblings, pending_leave) = tokio::join!(
+        let (siblings, pending_leave, scaled_down) = tokio::join!(
             self.siblings(&observed.cluster),
             self.pending_leave(&observed.cluster),
+            self.scaled_down(),
         );
         Observation {
             siblings,
             pending_leave,
+            scaled_down,
             is_uninstalled,
             ..observed
         }
@@ -94,6 +96,10 @@ impl Shutdown<'_> {
                 return Siblings::AddressesChanged;
             }
         }
+        let is_alone = cluster.peers.as_ref().is_some_and(|peers| peers.len() == 1);
+        if params.is_scaled_down && is_alone && self.is_torn_down().await {
+            return Siblings::AllTerminating;
+        }
         if params.mode != ShutdownMode::Leave || !params.is_expected_back {
             return Siblings::MayKeepRunning;
         }
@@ -133,35 +139,43 @@ impl Shutdown<'_> {
         }
     }
 
+    /// Whether the StatefulSet has been shut down. An uninstall may delete the Role first.
+    async fn is_torn_down(&self) -> bool {
+        match self.context.stateful_set().await {
+            Ok(set) => set.is_none_or(|set| is_torn_down(&set)),
+            Err(error) => error.is_forbidden() || error.is_unauthorized(),
+        }
+    }
+
     /// Determines whether another server is about to be removed from the Raft configuration.
     async fn pending_leave(&self, cluster: &ClusterView) -> PendingLeave {
-        if self.progress.params().mode == ShutdownMode::Leave {
-            let (voters, wan_members) = (
-                cluster.voters_with_leader(),
-                self.local.agent.wan_members().await,
-            );
-            return match wan_members {
-                Ok(wan_members) if !wan_members.is_empty() => pending_leave(&voters, &wan_members),
-                // With ACLs and no token, the API returns an empty list, so query gossip directly.
-                _ => pending_leave_from_gossip(
-                    &voters,
-                    &wan_members_from_gossip(self.context, &voters).await,
-                ),
-            };
+        if self.progress.params().mode != ShutdownMode::Leave {
+            return PendingLeave::Unknown;
         }
-        // A restart waits for a scale-down only before taking the lock, and only if the Kubernetes
-        // API is available.
-        if self.progress.lock().is_requested() || self.cause == Cause::Unknown {
-            return PendingLeave::Absent;
+        let voters = cluster.voters_with_leader();
+        match self.local.agent.wan_members().await {
+            Ok(wan_members) if !wan_members.is_empty() => pending_leave(&voters, &wan_members),
+            // With ACLs and no token, the API returns an empty list, so query gossip directly.
+            _ => pending_leave_from_gossip(
+                &voters,
+                &wan_members_from_gossip(self.context, &voters).await,
+            ),
         }
-        match scaled_down_peers(self.context, &self.local.agent)
-            .await
-            .as_deref()
-        {
-            Some([]) => PendingLeave::Absent,
-            Some(_) => PendingLeave::InProgress,
-            None => PendingLeave::Unknown,
+    }
+
+    /// See [`Observation::scaled_down`].
+    async fn scaled_down(&self) -> Option<ServerAddrs> {
+        let params = self.progress.params();
+        let leaves_for_good = params.mode == ShutdownMode::Leave && !params.is_expected_back;
+        if leaves_for_good || self.progress.lock().is_requested() || self.cause == Cause::Unknown {
+            return Some(ServerAddrs::new());
         }
+        let peers = scaled_down_peers(self.context, &self.local.agent).await?;
+        Some(awaited_leaves(
+            &peers,
+            self.context.config.ordinal(),
+            params.mode,
+        ))
     }
 }
 

@@ -5,6 +5,7 @@ use super::leadership::transfer;
 use super::{POLL_INTERVAL, Shutdown};
 use crate::lifecycle::cluster::remove::remove_scaled_down_peers;
 use crate::lifecycle::cluster::restart_lock;
+use crate::lifecycle::rejoin::join_running_servers;
 use convene_kubernetes::Error;
 use convene_kubernetes::ownership::lock_collision;
 use convene_kubernetes::restart_lock::Attempt;
@@ -15,7 +16,7 @@ use convene_rules::stop::cause::Cause;
 use convene_rules::stop::observation::LockResult;
 use convene_rules::stop::timing::QUICK_TIMEOUT;
 use convene_rules::stop::wait::WaitNotices;
-use convene_rules::stop::{NextLeader, ShutdownStep, Verdict};
+use convene_rules::stop::{NextLeader, ShutdownStep, Verdict, WaitReason};
 use convene_rules::view::ServerAddrs;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -24,6 +25,8 @@ use tracing::{info, warn};
 /// The delay before each attempt to remove scaled-down servers during a wait. A running one may
 /// first transfer leadership, and briefly looks dead because it reports no leader.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(3);
+/// How often the last voter looks for a remaining server.
+const JOIN_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Shutdown<'_> {
     /// Runs steps until the rules reach a verdict.
@@ -48,6 +51,11 @@ impl Shutdown<'_> {
                 next_cleanup = self.started.elapsed() + CLEANUP_INTERVAL;
             }
             match step {
+                // A server that returns looks only for the remaining Pods, and so misses this one.
+                ShutdownStep::Wait(WaitReason::RemainingServer) => {
+                    join_running_servers(self.context).await;
+                    sleep(JOIN_INTERVAL).await;
+                }
                 ShutdownStep::Wait(_) | ShutdownStep::WaitForOthersToLeave => {
                     sleep(POLL_INTERVAL).await
                 }

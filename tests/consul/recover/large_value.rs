@@ -41,7 +41,7 @@ fn restarted_survivor_is_elected_instead_of_recovered() {
         kubernetes.create_pvc(&server.name, &server.data);
         start(server, &consul);
     }
-    others[0].until_logged("NoLeader");
+    others[0].until_logged("QuorumLost");
     fs::write(others[0].data.join("convene/start-now"), "").unwrap();
     until_voters(first, 3);
     servers.iter().for_each(|server| server.assert_has(&state));

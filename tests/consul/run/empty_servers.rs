@@ -41,7 +41,7 @@ fn two_unmounted_volumes_of_three_keep_a_write_that_the_third_lacks() {
         start(server, &consul, &options);
     }
     for server in &current {
-        until_waited(server, "NoLeader", 10);
+        until_waited(server, "QuorumLost", 10);
     }
 
     current.iter_mut().for_each(LocalServer::kill);
@@ -67,7 +67,7 @@ fn two_replaced_pvcs_of_three_wait_for_the_operator() {
         stateful_set::start(server, &consul);
     }
     for server in &servers[1..] {
-        until_waited(server, "NoLeader", 10);
+        until_waited(server, "QuorumLost", 10);
     }
     assert!(!kubernetes.events().contains(&"DataLost".to_owned()));
 
@@ -147,4 +147,67 @@ fn first_start_behind_services_waits_only_for_the_last_pod() {
     }
     stateful_set::start(&mut servers[2], &consul);
     until_all_ready(&servers);
+}
+
+/// A stopped server without a marker is scaled to five, of which three may bootstrap.
+#[test]
+#[ignore = "needs consul"]
+fn new_pods_wait_for_the_first_one_which_has_the_data() {
+    let consul = consul_binary();
+    let (_kubernetes, [mut first, mut new @ .., _pending]) = installed::<5>("60s");
+    first.run_plain(&consul, &["-server", "-bootstrap", "-node=consul-server-0"]);
+    first.put("kept", "x");
+    first.kill();
+    let options = ["--expect=3".to_owned()];
+    new.iter_mut().for_each(|it| start(it, &consul, &options));
+    new.iter()
+        .for_each(|it| until_waited(it, "PeerUnknown", 10));
+    start(&mut first, &consul, &options);
+    until_voters(&first, 4);
+    new.iter().for_each(|server| server.until_key("kept"));
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn operator_forms_a_new_cluster_without_the_first_pod() {
+    let consul = consul_binary();
+    let (_kubernetes, [_pending, mut others @ ..]) = installed::<3>("60s");
+    for server in &mut others {
+        start(server, &consul, &["--expect=2".to_owned()]);
+        server.until_logged("PeerUnknown");
+        write_file(server, "convene/start-now", "");
+    }
+    until_all_ready(&others);
+    assert!(others.iter().all(|server| rules(server) == ["StartNow"]));
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn server_whose_raft_directory_was_moved_aside_keeps_its_services() {
+    let consul = consul_binary();
+    let (mut servers, options) = form_three_servers(&consul);
+    let server = &mut servers[2];
+    let old_id = node_id(server);
+    let service = r#"{"Name": "backup"}"#;
+    support::http::request(
+        (server.ip, 8500).into(),
+        "PUT",
+        "/v1/agent/service/register",
+        service,
+    );
+    server.until("the state file", || {
+        (server.json("convene/state.json")["in_cluster"] == true).then_some(())
+    });
+    server.kill();
+    fs::rename(server.data.join("raft"), server.data.join("raft.old")).unwrap();
+    write_file(server, "convene/moved-snapshot/meta.json", "");
+    start(server, &consul, &options);
+    server.until_logged("Ready");
+    assert_ne!(node_id(server), old_id);
+    assert!(server.get("/v1/agent/services")["backup"].is_object());
+    let archived = server.until_logged("DataArchived");
+    let entries = fs::read_dir(archived["directory"].as_str().unwrap()).unwrap();
+    let mut names: Vec<_> = entries.map(|it| it.unwrap().file_name()).collect();
+    names.sort();
+    assert_eq!(names, ["moved-snapshot", "node-id"]);
 }

@@ -170,3 +170,31 @@ fn server_restarts_when_its_service_address_changes() {
         old.to_string()
     );
 }
+
+#[test]
+#[ignore = "needs consul"]
+fn supervisor_knows_its_address_although_the_state_file_cannot_be_updated() {
+    let consul = consul_binary();
+    let (kubernetes, mut server) = single_server();
+    start(&mut server, &consul);
+    let state = |field: &str| server.json("convene/state.json")[field].clone();
+    server.until("the state file", || {
+        (state("in_cluster") == true).then_some(())
+    });
+    // A directory in the place of the temporary file fails every write, like a full volume.
+    std::fs::create_dir(server.data.join("convene/state.json.new")).unwrap();
+    kubernetes.apply(
+        "services/consul-server-0",
+        json!({"spec": {"clusterIPs": [new_ip()]}}),
+    );
+    server.until_logged("AddressChanged");
+    until_ready_again(&server);
+    assert_eq!(state("outlives_pod"), true);
+    // The new address is unreachable, so the agent now has its Pod IP, at which a server leaves.
+    support::stateful_set::delete(&kubernetes, &mut server);
+    let plan = server
+        .log()
+        .into_iter()
+        .rfind(|line| line["plan"].is_string());
+    assert_eq!(plan.unwrap()["plan"], "Leave");
+}

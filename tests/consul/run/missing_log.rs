@@ -152,7 +152,7 @@ impl Outage {
         let index = Backup::newest(newest).meta["Index"].to_string();
         assert_ne!(newest.count_mentioning("RaftLogMissing", &index), 0);
         write_file(newest, "convene/start-now", "");
-        self.servers[1].until_logged("NoLeader");
+        self.servers[1].until_logged("QuorumLost");
         write_file(&self.servers[1], "convene/start-now", "");
         until_all_ready(&self.servers);
         for server in &self.servers {

@@ -1,7 +1,10 @@
 //! Tests real servers that start on the volumes of an earlier cluster.
 
 use super::pods::{node_id, rules};
+use nix::sys::signal::Signal;
+use serde_json::Value;
 use std::fs;
+use std::process::Command;
 use support::command::consul_binary;
 use support::fake_agent::write_file;
 use support::local_cluster::{
@@ -16,6 +19,16 @@ fn options(servers: &[LocalServer], expect: usize) -> [String; 2] {
     let ips: Vec<_> = servers.iter().map(|it| it.ip.to_string()).collect();
     let discover = format!("--discover=static:{}", ips.join(","));
     [format!("--expect={expect}"), discover]
+}
+
+/// Runs the command in a log line's message that starts with `program`.
+pub(super) fn run_printed_command(line: &Value, program: &str) {
+    let mut parts = line["message"].as_str().unwrap().split(": ");
+    let rest = parts
+        .find(|it| it.starts_with(&format!("{program} ")))
+        .unwrap();
+    let command = rest.split(". ").next().unwrap();
+    support::command::run(Command::new("sh").args(["-c", command])).unwrap();
 }
 
 /// The first server leads a new cluster with the key `live`. The others wait on the volumes of an
@@ -63,7 +76,7 @@ fn leftover_volumes_wait_through_a_full_stop_and_join_once_emptied() {
         server.until_logged(WAITS);
         assert_eq!(rules(server), ["Bootstrap"]);
         let old_id = node_id(server);
-        fs::rename(server.data.join("raft"), server.data.join("raft.old")).unwrap();
+        run_printed_command(&server.until_logged(WAITS), "mv");
         server.until_logged("Ready");
         assert_ne!(node_id(server), old_id);
     }
@@ -81,10 +94,7 @@ fn printed_command_starts_the_waiting_servers_with_their_data() {
     servers[0].kill();
     servers[0].wipe();
     for server in &servers[1..] {
-        let line = server.until_logged(WAITS);
-        let (_, command) = line["message"].as_str().unwrap().rsplit_once(": ").unwrap();
-        let mut shell = std::process::Command::new("sh");
-        support::command::run(shell.args(["-c", command])).unwrap();
+        run_printed_command(&server.until_logged(WAITS), "rm");
     }
     until_all_ready(&servers[1..]);
     start(&mut servers[0], &consul_binary(), &options);
@@ -123,4 +133,23 @@ fn removed_server_returns_although_its_saved_peers_are_stale() {
     start(&mut servers[0], &consul, &together);
     until_voters(&servers[0], 3);
     assert_eq!(servers[0].count(WAITS), 0);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn volumes_that_were_unused_for_a_week_wait_for_a_leader_that_has_stalled() {
+    let ([live, mut leftovers @ ..], options) = scaled_onto_leftovers();
+    live.signal_all(Signal::SIGSTOP);
+    for server in &mut leftovers {
+        server.kill();
+        fs::remove_file(server.data.join(RECORD)).unwrap();
+        write_file(server, "server_metadata.json", r#"{"last_seen_unix": 1}"#);
+        start(server, &consul_binary(), &options);
+    }
+    leftovers
+        .iter()
+        .for_each(|it| drop(it.until_logged("PeerUnknown")));
+    live.signal_all(Signal::SIGCONT);
+    leftovers.iter().for_each(|it| drop(it.until_logged(WAITS)));
+    live.until_key("live");
 }

@@ -1,5 +1,6 @@
 //! Tests real servers that stop during a restore, with both of Consul's log stores.
 
+use super::other_cluster::run_printed_command;
 use super::pods::{make_leader, node_id};
 use crate::consul::contract::write_peers_json;
 use serde_json::json;
@@ -11,7 +12,7 @@ use support::local_cluster::{
     NO_DEAD_SERVER_CLEANUP, SLOW_ELECTIONS, put_on_all, start_with, three_servers, until_all_ready,
 };
 use support::server::LocalServer;
-use support::subcommands::{init, spawn_init};
+use support::subcommands::{init, recover, spawn_init};
 
 const WAL: &str = r#"-hcl=raft_logstore { backend = "wal" }"#;
 const BOLT: &str = r#"-hcl=raft_logstore { backend = "boltdb" }"#;
@@ -351,4 +352,27 @@ fn start_waits_for_the_lock_of_a_killed_agent() {
     store.unlock().unwrap();
     assert_eq!(server.wait_for_exit(), 0);
     assert_eq!(server.count(MOVED), 1);
+}
+
+/// The other servers are lost before the first has continued its log beyond the moved snapshot.
+#[test]
+#[ignore = "needs consul"]
+fn recovery_waits_until_a_newer_snapshot_is_moved_back_or_deleted() {
+    for (program, expected) in [("mv", "backup"), ("rm", "live")] {
+        let (mut cluster, backup) = Cluster::three(BOLT);
+        cluster.interrupt(&backup);
+        cluster.servers.drain(1..).for_each(|mut it| it.kill());
+        cluster.start(0);
+        let server = &mut cluster.servers[0];
+        server.until_no_leader();
+        assert_eq!(recover(server, &["--yes"]), (78, vec![]));
+        server.kill();
+        write_peers_json(server, &[]);
+        cluster.start(0);
+        run_printed_command(
+            &cluster.servers[0].until_logged("MovedSnapshotNewer"),
+            program,
+        );
+        assert_eq!(cluster.data(), expected);
+    }
 }

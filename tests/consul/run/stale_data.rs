@@ -6,9 +6,9 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use std::fs;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
-use support::command::{consul_binary, run};
+use support::command::{consul_binary, repository, run};
 use support::deadline::BoundedOutput;
 use support::fake_agent::SINGLE_SERVER;
 use support::http::request;
@@ -119,7 +119,7 @@ fn servers_with_lost_data_are_recognized_behind_new_services() {
             start(server, &consul);
         }
         if lost == 2 {
-            servers[1].until_logged("NoLeader");
+            servers[1].until_logged("QuorumLost");
             fs::write(servers[1].data.join("convene/start-now"), "").unwrap();
         }
         for server in &servers {
@@ -584,21 +584,45 @@ fn earlier_state_formats_load_without_loss() {
     }
 }
 
-fn assert_format_loads(consul: &Path, format: &str) {
-    let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
-    let json = |name: &str| {
-        let text = fs::read_to_string(files.join(format).join(name)).unwrap();
-        serde_json::from_str::<Value>(&text).unwrap()
-    };
-    let (kubernetes, [mut server]) = installed(GRACE_PERIOD);
-    copy(&files.join(format).join("volume/."), &server.data);
-    let old = server.json("convene/state.json");
+/// The sample marker was written after the sample volume had run on, so that volume is reverted.
+#[test]
+#[ignore = "needs consul"]
+fn stored_log_position_is_read() {
+    let (kubernetes, mut server) = install_sample("format-3", "marker-with-logs.json");
+    start(&mut server, &consul_binary());
+    server.until_logged("Ready");
+    assert_eq!(
+        (keys(&server), server.count("DataLost")),
+        (vec!["kept".to_owned()], 1)
+    );
+    assert!(kubernetes.events().contains(&"DataLost".to_owned()));
+}
+
+fn sample(format: &str, name: &str) -> PathBuf {
+    repository().join("tests/fixtures").join(format).join(name)
+}
+
+fn sample_json(format: &str, name: &str) -> Value {
+    serde_json::from_slice(&fs::read(sample(format, name)).unwrap()).unwrap()
+}
+
+/// Returns a stopped server with the volume and the lock of a sample, and this marker.
+fn install_sample(format: &str, marker: &str) -> (Kubernetes, LocalServer) {
+    let (kubernetes, [server]) = installed(GRACE_PERIOD);
+    copy(&sample(format, "volume/."), &server.data);
     kubernetes.apply(
         "persistentvolumeclaims/data-consul-server-0",
-        json!({"metadata": {"uid": old["claim_uid"]}}),
+        json!({"metadata": {"uid": server.json("convene/state.json")["claim_uid"]}}),
     );
-    kubernetes.apply(MARKER, json("marker.json"));
-    kubernetes.apply(LOCK, json("lease.json"));
+    kubernetes.apply(MARKER, sample_json(format, marker));
+    kubernetes.apply(LOCK, sample_json(format, "lease.json"));
+    (kubernetes, server)
+}
+
+fn assert_format_loads(consul: &Path, format: &str) {
+    let json = |name: &str| sample_json(format, name);
+    let (kubernetes, mut server) = install_sample(format, "marker.json");
+    let old = server.json("convene/state.json");
     start(&mut server, consul);
     server.until_logged("Ready");
     assert_eq!(keys(&server), ["kept"], "{format}");
@@ -646,6 +670,59 @@ fn scale_to_one_during_a_full_restart_keeps_a_leader() {
     start(first, &consul);
     until_voters(first, 1);
     until_only_key(first, "a");
+}
+
+/// Returns three servers at their Pod IPs that have the key `a`.
+fn formed_without_services() -> (Kubernetes, [LocalServer; 3]) {
+    let (kubernetes, mut servers) = installed::<3>("120s");
+    for server in &servers {
+        kubernetes.delete(&format!("services/{}", server.name));
+    }
+    form(&mut servers, &consul_binary(), &[]);
+    put_on_all(&servers, "a", "x");
+    (kubernetes, servers)
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn server_at_its_pod_ip_outlasts_those_that_the_same_update_scales_down() {
+    let (kubernetes, [mut first, mut others @ ..]) = formed_without_services();
+    scale(&kubernetes, 1);
+    kubernetes.terminate(&first.name);
+    first.signal(Signal::SIGTERM);
+    assert_eq!(
+        first.until_logged("ShutdownDelayed")["waiting_for"],
+        "OtherLeave"
+    );
+    delete_all(&kubernetes, &mut others);
+    assert_eq!((first.wait_for_exit(), first.count("Left")), (0, 0));
+    first.ip = new_ip();
+    kubernetes.create_or_replace_pod(&first.name, first.ip);
+    start(&mut first, &consul_binary());
+    until_voters(&first, 1);
+    until_only_key(&first, "a");
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn scaled_down_last_voter_waits_for_a_server_that_was_drained() {
+    let (kubernetes, [mut first, mut second, mut last]) = formed_without_services();
+    delete(&kubernetes, &mut first);
+    // The others would otherwise wait a minute for the lock of the drained server.
+    kubernetes.delete(LOCK);
+    scale(&kubernetes, 1);
+    delete(&kubernetes, &mut last);
+    kubernetes.terminate(&second.name);
+    second.signal(Signal::SIGTERM);
+    assert_eq!(
+        second.until_logged("ShutdownDelayed")["waiting_for"],
+        "RemainingServer"
+    );
+    kubernetes.create_or_replace_pod(&first.name, first.ip);
+    start(&mut first, &consul_binary());
+    assert_eq!((second.wait_for_exit(), second.count("Left")), (0, 1));
+    until_voters(&first, 1);
+    until_only_key(&first, "a");
 }
 
 /// If all servers left at the same time, the last voters could not be removed from the cluster, yet

@@ -88,7 +88,7 @@ fn incident_tools_work_where_nothing_has_the_charts_name_or_place() {
     servers.wait_for("the empty servers to wait", || {
         ["kv-1", "kv-2"].iter().all(|pod| {
             let log = servers.try_kubectl(&["logs", pod, "-c", "agent"]);
-            log.is_ok_and(|log| log.contains("reason=NoLeader"))
+            log.is_ok_and(|log| log.contains("reason=QuorumLost"))
         })
     });
     servers.sh("convene rescue --lost=kv-1,kv-2 --yes >&2");

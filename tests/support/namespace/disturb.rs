@@ -91,8 +91,7 @@ impl TestNamespace {
     pub fn force_vote(&self, pod: &str) {
         self.wait_for("a wait for a leader", || {
             let last_line = self.try_kubectl(&["logs", "--tail=1", pod]);
-            last_line
-                .is_ok_and(|line| line.contains("reason=NoLeader") && line.contains("have no data"))
+            last_line.is_ok_and(|line| line.contains("reason=QuorumLost"))
         });
         self.exec(pod, "touch /consul/data/convene/start-now")
             .unwrap();

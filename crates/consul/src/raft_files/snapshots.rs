@@ -21,6 +21,49 @@ pub struct Snapshot {
     crc: Option<String>,
 }
 
+/// Where convene keeps a snapshot that it has moved out of `raft/snapshots`.
+pub const MOVED_SNAPSHOT: &str = "convene/moved-snapshot";
+
+/// The snapshot in [`MOVED_SNAPSHOT`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MovedSnapshot {
+    /// The name that its directory must have in `raft/snapshots`. It is safe in a shell command.
+    name: String,
+    pub position: LogPosition,
+}
+
+impl MovedSnapshot {
+    /// Parses the snapshot's `meta.json`. `None` if Raft could not use the snapshot.
+    pub fn parse(meta: &[u8]) -> Option<Self> {
+        let meta: SnapshotMeta = serde_json::from_slice(meta).ok()?;
+        let is_valid =
+            |id: &String| !id.is_empty() && id.bytes().all(|it| it.is_ascii_digit() || it == b'-');
+        Some(Self {
+            name: meta.id.filter(is_valid)?,
+            position: (meta.term, meta.index),
+        })
+    }
+
+    /// Returns the operator's choices if a recovery from data that ends at `data` would lose the
+    /// writes in this snapshot. convene never chooses, because the snapshot may be the backup of an
+    /// interrupted restore. `data_dir` is the path to use in the commands.
+    pub fn choices_if_newer(&self, data: Option<LogPosition>, data_dir: &str) -> Option<String> {
+        let Self {
+            name,
+            position: (term, index),
+        } = self;
+        (Some(self.position) > data).then(|| {
+            format!(
+                "move the snapshot in {MOVED_SNAPSHOT} back, or delete it. It ends at term {term} \
+                 and index {index}, so it has writes that the recovery would lose. If it came from \
+                 the leader, run in the server's container: mv {data_dir}/{MOVED_SNAPSHOT} \
+                 {data_dir}/raft/snapshots/{name}. Only if it is the backup of an interrupted \
+                 restore, run: rm -r {data_dir}/{MOVED_SNAPSHOT}"
+            )
+        })
+    }
+}
+
 impl Snapshot {
     /// Lists the complete snapshots in the order in which Raft tries to load them, newest first.
     ///

@@ -107,6 +107,11 @@ pub fn known_cause(view: &View, server: &Server) -> Option<&'static str> {
     if server.is_waiting_for(Reason::NodeIdChanged) {
         return Some("its -node-id has changed");
     }
+    if server.is_waiting_for(Reason::MovedSnapshotNewer) {
+        return Some(
+            "its recovery would lose the snapshot in convene/moved-snapshot, as its log explains",
+        );
+    }
     if server.is_waiting_for(Reason::ClusterMarkerRefused) {
         return Some("the Kubernetes API rejects the cluster marker");
     }

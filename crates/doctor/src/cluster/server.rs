@@ -7,6 +7,7 @@ use crate::agent::data_counts::DataCounts;
 use crate::agent::settings::{KeyId, Settings};
 use convene_consul::LogPosition;
 use convene_consul::log::LogPattern;
+use convene_consul::raft_files::MovedSnapshot;
 use convene_consul::recovery::WAL_SEGMENT_SIZE;
 use convene_consul::recovery::memory::ContainerMemory;
 use convene_consul::serf_snapshot::KnownMembers;
@@ -165,8 +166,9 @@ pub struct DiskState {
     pub raft_size: Option<u64>,
     /// The size of each snapshot in `raft/snapshots`, in bytes.
     pub snapshot_sizes: Vec<u64>,
-    /// The last log index in the newest snapshot.
-    pub snapshot_index: Option<u64>,
+    /// The position of the last log entry in the newest snapshot.
+    pub newest_snapshot: Option<LogPosition>,
+    pub moved_snapshot: Option<MovedSnapshot>,
     /// The memory statistics of the container's cgroup.
     pub memory: Option<ContainerMemory>,
     /// The persisted gossip keyring. The agent encrypts with the first key, regardless of the

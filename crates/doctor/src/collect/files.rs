@@ -3,7 +3,9 @@
 use super::AGENT_PIDS;
 use crate::cluster::{DiscoverReport, DiskState, KeyId, Settings};
 use crate::kubectl::{self, Kubectl, quoted};
+use convene_consul::LogPosition;
 use convene_consul::credentials::{Secret, Tls};
+use convene_consul::raft_files::{MOVED_SNAPSHOT, MovedSnapshot};
 use convene_consul::recovery::memory::{CGROUP, ContainerMemory, MEMORY_FILES};
 use convene_consul::serf_snapshot::{SERF_SNAPSHOT_FILE, parse_serf_snapshot};
 use convene_network::certificate;
@@ -126,6 +128,7 @@ impl Shell<'_> {
             df_output,
             raft_du_output,
             snapshots_du_output,
+            moved_snapshot,
             keyring,
             convene_lookup,
             stable_address,
@@ -143,6 +146,7 @@ impl Shell<'_> {
                 "df -Pk .",
                 "du -sk raft/",
                 "du -sk raft/snapshots/*",
+                &format!("cat {MOVED_SNAPSHOT}/meta.json"),
                 "cat serf/local.keyring",
                 &find_convene,
                 r#"grep -q '"outlives_pod": *true' convene/state.json"#,
@@ -161,11 +165,10 @@ impl Shell<'_> {
             snapshot_sizes: (snapshots_du_output.iter().flat_map(|text| text.lines()))
                 .filter_map(parse_kib_as_bytes)
                 .collect(),
-            snapshot_index: snapshots_du_output
-                .as_deref()
-                .and_then(newest_snapshot_index),
+            moved_snapshot: moved_snapshot.and_then(|meta| MovedSnapshot::parse(meta.as_bytes())),
+            newest_snapshot: snapshots_du_output.as_deref().and_then(newest_snapshot),
             memory: memory.as_deref().and_then(ContainerMemory::parse),
-            keyring: keyring.as_deref().map(key_ids).unwrap_or_default(),
+            keyring: keyring.as_deref().map_or_default(key_ids),
             members: parse_serf_snapshot(&serf_snapshot.unwrap_or_default()),
             free: df_output.as_deref().and_then(free_bytes),
             has_pre_rescue_raft_dir: entries.contains("raft.before-rescue-"),
@@ -212,15 +215,15 @@ fn parse_kib_as_bytes(text: &str) -> Option<u64> {
     count.checked_mul(1024)
 }
 
-/// Returns the index of the newest snapshot. Snapshots are named `TERM-INDEX-TIME`, and incomplete
+/// Returns the position of the newest snapshot. Snapshots are named `TERM-INDEX-TIME`, and incomplete
 /// ones, which have a suffix, are ignored.
-fn newest_snapshot_index(paths: &str) -> Option<u64> {
+fn newest_snapshot(paths: &str) -> Option<LogPosition> {
     let snapshots = paths.lines().filter_map(|path| {
         let (_, name) = path.rsplit_once('/')?;
         let numbers: Option<Vec<u64>> = name.split('-').map(|part| part.parse().ok()).collect();
         <[u64; 3]>::try_from(numbers?).ok()
     });
-    snapshots.max().map(|[_, index, _]| index)
+    snapshots.max().map(|[term, index, _]| (term, index))
 }
 
 /// Returns the free bytes that `df -Pk` prints before the percentage.

@@ -57,6 +57,7 @@ pub fn force_leader(situation: &Situation) -> RuleResult {
     require_no_working_voter(situation, &voters)?;
     require_all_accounted_for(situation, chosen, &voters)?;
     require_restartable(chosen)?;
+    require_no_newer_snapshot(chosen, &servers_with_data)?;
     if chosen.node_id.is_none() {
         let problem = format!("the node ID of {} is unknown", chosen.name);
         return Err(Blocker::needs_operator(problem, token_advice(view)));
@@ -125,6 +126,35 @@ fn space_blocker(chosen: &Server) -> Option<Blocker> {
     let needed = space_for_recovery(disk.raft_size?, &disk.snapshot_sizes);
     let why = "the recovery first writes a snapshot of all data";
     require_space(chosen, needed, why).err()
+}
+
+/// Fails if convene has moved a snapshot aside that is newer than all data of `chosen`.
+fn require_no_newer_snapshot(chosen: &Server, servers: &[&Server]) -> Result<(), Blocker> {
+    let position = (chosen.last_log()).max(chosen.disk.get().and_then(|it| it.newest_snapshot));
+    let moved_snapshots = servers
+        .iter()
+        .filter_map(|server| Some((server, server.disk.get()?.moved_snapshot.as_ref()?)));
+    let Some((server, moved)) = moved_snapshots.max_by_key(|(_, moved)| moved.position) else {
+        return Ok(());
+    };
+    let data_dir = quoted(server.settings.data_path());
+    let Some(choices) = moved.choices_if_newer(position, &data_dir) else {
+        return Ok(());
+    };
+    let others = server_names(servers.iter().copied().filter(|it| it.name != server.name));
+    let flag = match &others[..] {
+        [] => String::new(),
+        _ => format!(" If you moved it back, add {} to --lost.", others.join(",")),
+    };
+    Err(Blocker::needs_operator(
+        format!(
+            "{} has a snapshot that is newer than any Raft log",
+            server.name
+        ),
+        format!(
+            "First {choices}\nThen run the rescue again, without restarting that server.{flag}"
+        ),
+    ))
 }
 
 /// Returns a step that checks the preconditions of `convene recover` before intact data is moved

@@ -70,12 +70,12 @@ pub fn prepare(situation: &Situation, new_leader: &Server) -> ReplayPreparation 
             ReplayOutcome::Kept,
         ));
     }
-    let saved_log = saved_log.map(|(log, _)| *log).unwrap_or_default();
+    let saved_log = saved_log.map_or_default(|(log, _)| *log);
     // The agent may have taken a snapshot since the log was saved, which leaves less to replay.
     let newer_snapshot_index = new_leader
         .disk
         .get()
-        .and_then(|disk| disk.snapshot_index)
+        .and_then(|disk| Some(disk.newest_snapshot?.1))
         .filter(|index| situation.history.logs.contains_key(name) && *index > saved_log.snapshot);
     let log = Replay {
         snapshot: newer_snapshot_index.unwrap_or(saved_log.snapshot),

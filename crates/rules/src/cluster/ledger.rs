@@ -20,9 +20,9 @@
 //! removal. If A and the empty B return and cannot reach the leader, B votes for A, and all writes
 //! since A's removal are lost.
 
-use super::marker::{Marker, MarkerStatus};
+use super::marker::{Marker, MarkerStatus, RecordedLog};
 use crate::volume::{PendingRecovery, PersistedState};
-use convene_consul::RaftPeer;
+use convene_consul::{LogPosition, RaftPeer};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
 /// An in-memory copy of the cluster marker and of one server's volume, to which transitions are
@@ -80,6 +80,8 @@ pub struct AgentStart {
     /// Whether an empty server takes part in the next election, either to vote for the only server
     /// that has data or to bootstrap a cluster.
     pub votes: bool,
+    /// Whether the data on the volume is [reverted](crate::start::reverted).
+    pub is_reverted: bool,
     pub node_id: NodeIdSource,
     /// The ID that the data had, if the agent starts without it.
     pub lost_node_id: Option<String>,
@@ -93,6 +95,8 @@ pub struct AgentStart {
 #[derive(Debug, Clone, Default)]
 pub struct ReadyView {
     pub raft_peers: Option<Vec<RaftPeer>>,
+    pub last_log: Option<LogPosition>,
+    pub now_unix: u64,
     /// Whether this server is the leader. Only needed, and only determined, while the marker has
     /// not yet recorded a recovery.
     pub is_leader: bool,
@@ -123,6 +127,14 @@ impl Ledger<'_> {
         WriteFirst::Marker
     }
 
+    /// Handles finding that the volume lacks the server's latest writes.
+    pub fn found_reverted(&mut self) -> WriteFirst {
+        if let MarkerStatus::Present(marker) = &mut self.marker {
+            marker.reverted.insert(self.server.to_owned());
+        }
+        WriteFirst::Marker
+    }
+
     /// Records that this server is about to start its agent.
     pub fn start(&mut self, agent_start: &AgentStart) -> WriteFirst {
         let write_first = if self.volume.has_data {
@@ -130,6 +142,13 @@ impl Ledger<'_> {
         } else {
             WriteFirst::Volume
         };
+        if let MarkerStatus::Present(marker) = &mut self.marker {
+            marker.logs.remove(self.server);
+            marker.reverted.remove(self.server);
+        }
+        if agent_start.is_reverted && !agent_start.archive {
+            self.found_reverted();
+        }
         if agent_start.archive || !self.volume.has_data {
             self.reset_volume(agent_start);
         } else if let NodeIdSource::Configured(id) = &agent_start.node_id {
@@ -251,6 +270,7 @@ impl Ledger<'_> {
             // Clear the server's "leaving" and "voting without data" states. `record_data` then
             // records its PVC again.
             marker.clear_location_and_leaving(self.server);
+            marker.reverted.remove(self.server);
             match state.advertise {
                 Some(ip) if state.has_stable_address => {
                     marker.addresses.insert(self.server.to_owned(), ip)
@@ -259,8 +279,28 @@ impl Ledger<'_> {
             };
         }
         self.record_data(&ready.cluster_id);
+        self.record_log(ready);
         self.copy_claims_to_volume();
         WriteFirst::Marker
+    }
+
+    /// Records how far this server's log has reached, if that is known and has changed.
+    fn record_log(&mut self, ready: &ReadyView) {
+        let log = || {
+            Some(RecordedLog {
+                cluster_id: self.volume.state.as_ref()?.marker_id.clone()?,
+                node_id: self.volume.node_id.clone()?,
+                claim_uid: self.claim?.uid.clone(),
+                position: ready.last_log?,
+                recorded_unix: ready.now_unix,
+            })
+        };
+        if let Some(log) = log()
+            && let MarkerStatus::Present(marker) = &mut self.marker
+            && marker.logs.get(self.server).map(|it| it.position) != Some(log.position)
+        {
+            marker.logs.insert(self.server.to_owned(), log);
+        }
     }
 
     /// Saves the marker's PVCs in the state file, from which a deleted marker is restored.
@@ -398,7 +438,7 @@ impl Ledger<'_> {
 
 impl PersistedState {
     /// Combines this state's fields about the data with the agent settings in `settings`.
-    fn with_settings_of(self, settings: &Self) -> Self {
+    pub fn with_settings_of(self, settings: &Self) -> Self {
         Self {
             claim_uid: self.claim_uid,
             in_cluster: self.in_cluster,

@@ -9,7 +9,7 @@
 mod config_map;
 
 use crate::volume::PersistedState;
-use convene_consul::RaftServer;
+use convene_consul::{LogPosition, RaftServer};
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +21,10 @@ const REMOVED_NODE_ID: &str = "removed";
 
 /// The result of reading the cluster marker.
 #[derive(Debug, Clone, PartialEq)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "the large variant is the usual one"
+)]
 pub enum MarkerStatus {
     /// This server does not use a marker, because it has no PVC or no Kubernetes API access, or
     /// because the user's own ConfigMap has the marker's name.
@@ -50,6 +54,16 @@ pub struct ClaimId {
     pub uid: String,
 }
 
+/// How far a ready server's Raft log has reached, and which data that applies to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RecordedLog {
+    pub cluster_id: String,
+    pub node_id: String,
+    pub claim_uid: String,
+    pub position: LogPosition,
+    pub recorded_unix: u64,
+}
+
 /// The contents of the cluster marker. The maps are keyed by Pod name.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Marker {
@@ -71,6 +85,10 @@ pub struct Marker {
     /// node ID. Their data remains valid until a peer confirms that they are no longer in the Raft
     /// configuration.
     pub leaving: BTreeMap<String, String>,
+    /// Each server's log, which reveals a [reverted](crate::start::reverted) volume.
+    pub logs: BTreeMap<String, RecordedLog>,
+    /// The servers that have found their data to be reverted or stale, and have not been ready since.
+    pub reverted: BTreeSet<String>,
     /// The PVCs that own the marker. Kubernetes deletes the marker with its last owner.
     pub owners: Vec<OwnerReference>,
     /// The ConfigMap as it was read, which preserves fields unknown to this version of convene.

@@ -1,6 +1,6 @@
 //! The `Bootstrap` rule: when a server that has found no cluster may start in order to form one.
 
-use super::{Decision, Expect, Rule, StartFacts, StartPlan, wait};
+use super::{Decision, Expect, Rule, StartFacts, StartPlan, first_pod, wait};
 use crate::cluster::marker::MarkerStatus;
 use crate::discovery::{Discovery, Peer, PeerStatus};
 use convene_kubernetes::stateful_set::Ordinal;
@@ -21,7 +21,8 @@ const START_SKEW: Duration = Duration::from_secs(15);
 
 /// Decides for an empty server that has no evidence of a cluster.
 pub(super) fn decide(facts: &StartFacts<'_>) -> Decision {
-    wait_for_all_servers(facts)
+    first_pod::decide(facts)
+        .or_else(|| wait_for_all_servers(facts))
         .or_else(|| wait_for_starting_servers(facts))
         .unwrap_or_else(|| bootstrap(facts))
 }
@@ -38,6 +39,7 @@ pub(super) fn is_empty(peer: &Peer) -> bool {
 /// It must not apply if a first start would deadlock:
 ///
 /// - if the replica count is unknown, since a server may not discover those that will join it;
+/// - if only Consul can resolve a join target, where a cluster may be waiting for these servers;
 /// - if convene may be unable to query the agents that have started, for lack of their config or
 ///   of usable TLS files;
 /// - if Kubernetes creates the next Pod only once this one is ready.
@@ -46,7 +48,7 @@ fn wait_for_all_servers(facts: &StartFacts<'_>) -> Option<Decision> {
     let has_tls_failure = facts.discovery.peer_with_tls_failure().is_some();
     if !facts.has_own_service
         || facts.marker != MarkerStatus::Unused
-        || facts.may_lack_config
+        || facts.may_miss_servers()
         || facts.discovery.creates_pods_in_order
         || has_tls_failure
     {

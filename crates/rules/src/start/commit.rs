@@ -8,7 +8,7 @@ use convene_report::Reason;
 pub fn votes(start: StartPlan, facts: &StartFacts<'_>) -> bool {
     match start.rule {
         Rule::Vote | Rule::Bootstrap => true,
-        Rule::StartNow => inherits_vote(facts),
+        Rule::StartNow => start.bootstrap_expect.is_some() || inherits_vote(facts),
         _ => false,
     }
 }
@@ -21,9 +21,16 @@ pub fn votes(start: StartPlan, facts: &StartFacts<'_>) -> bool {
 /// one that has never been in a cluster may have an ID that the user has chosen.
 pub fn abandons_node_id(start: StartPlan, facts: &StartFacts<'_>) -> bool {
     let was_in_cluster = facts.state().is_some_and(|state| state.in_cluster);
-    matches!(start.rule, Rule::Join | Rule::Bootstrap)
+    (matches!(start.rule, Rule::Join | Rule::Bootstrap) || start.bootstrap_expect.is_some())
+        && !facts.volume.has_data
         && facts.marker == MarkerStatus::Unused
         && (was_in_cluster || facts.other_cluster_record.is_some())
+}
+
+/// Whether a server that [abandons its node ID](abandons_node_id) keeps its gossip keyring, tokens and
+/// services, as it would with plain Consul. Those of stale data or another cluster must go.
+pub fn keeps_agent_state(start: StartPlan, facts: &StartFacts<'_>) -> bool {
+    abandons_node_id(start, facts) && !start.archive && facts.other_cluster_record.is_none()
 }
 
 /// Whether the marker must be written before the agent may start. False if the server keeps its

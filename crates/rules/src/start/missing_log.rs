@@ -3,7 +3,7 @@
 //!
 //! Such a server has forgotten its votes, so it joins a running cluster as an empty server, and
 //! archives its leftovers. But if no peer is in a cluster, they may be the only copy of the data.
-//! This rule then replaces a start with a `bootstrap_expect`, and the wait `ClusterMarkerExists`.
+//! This rule then [replaces] the `Bootstrap` rule, and the wait `ClusterMarkerExists`.
 //!
 //! A single server starts on its snapshot, as with plain Consul. That must not happen:
 //!
@@ -23,6 +23,12 @@ use crate::cluster::marker::is_claim_of;
 use crate::discovery::Peer;
 use convene_consul::raft_files::{LeftoverSnapshot, LeftoverWal, Leftovers};
 use convene_report::Reason;
+
+/// Whether this rule replaces a start. A server that only joins has to start without having found a
+/// cluster if its agent may be the only one that can.
+pub fn replaces(start: StartPlan, facts: &StartFacts<'_>) -> bool {
+    start.rule == Rule::Bootstrap && (start.bootstrap_expect.is_some() || !facts.may_miss_servers())
+}
 
 pub(super) fn decide(facts: &StartFacts<'_>, leftovers: &Leftovers) -> Decision {
     if is_stale(facts) {

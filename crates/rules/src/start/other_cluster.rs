@@ -9,15 +9,22 @@
 //! or recovered, or when the operator deletes the record while the other cluster has no leader.
 //!
 //! The rule cannot tell which cluster the operator wants, since the leftovers may have started first.
-//! So it changes no data. It must not apply:
+//! Nor can it tell a cluster whose other servers were all replaced from one that was restored from a
+//! backup. So it changes no data. It must not apply:
 //!
 //! - if the marker records the volume's node ID, or with `peers.json`;
 //! - if the leader's node IDs are hidden, as by ACLs, or the volume's are unknown;
 //! - to a leader that is known only from a Raft address, which another cluster may have reused.
 
-use super::StartFacts;
-use crate::discovery::PeerView;
+use super::{Decision, StartFacts, wait};
+use crate::discovery::{PeerStatus, PeerView};
 use convene_report::{Failure, Reason};
+use std::time::Duration;
+
+/// The default of `server_rejoin_age_max`, after which plain Consul refuses to start a server.
+const MAX_OFFLINE_TIME: Duration = Duration::from_hours(7 * 24);
+/// How long a server that was offline for longer waits for a peer that has stalled.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns why this server waits, if the rule applies.
 pub(super) fn blocker(facts: &StartFacts<'_>) -> Option<Failure> {
@@ -26,11 +33,37 @@ pub(super) fn blocker(facts: &StartFacts<'_>) -> Option<Failure> {
     }
     let clusters = finding(facts).or_else(|| facts.other_cluster_record.clone())?;
     let message = format!(
-        "waiting, because this volume and the other servers belong to different clusters, and \
-         one would overwrite the other. {clusters}. Only you can tell which has the data that you \
-         need: see docs/recovery.md#a-volume-of-another-cluster"
+        "choose which data to keep: see docs/recovery.md#a-volume-of-another-cluster. This server \
+         waits, because its volume has no server in common with the running cluster. Either all \
+         other servers were replaced while this one was down, or these are two clusters, and one \
+         would overwrite the other. {clusters}"
     );
     Some(Failure::new(Reason::VolumeOfAnotherCluster, message))
+}
+
+/// Delays a server that plain Consul would refuse for its age, while a peer that may be the leader
+/// accepts connections without responding. convene turns Consul's check off, so only the comparison
+/// with that leader protects the live data.
+pub(super) fn wait_for_response(facts: &StartFacts<'_>) -> Option<Decision> {
+    let offline = Duration::from_secs(facts.now_unix.saturating_sub(facts.last_run_unix?));
+    if offline <= MAX_OFFLINE_TIME || facts.waited >= RESPONSE_TIMEOUT || !may_apply(facts) {
+        return None;
+    }
+    let peer = facts.discovery.peers.iter().find(|peer| {
+        peer.is_discovered
+            && matches!(
+                peer.status,
+                PeerStatus::Stalled(_) | PeerStatus::MissedGreeting
+            )
+    })?;
+    let message = format!(
+        "waiting up to {} s to compare this volume with the running servers, because it was unused \
+         for more than a week: {} {}",
+        RESPONSE_TIMEOUT.as_secs(),
+        peer.name,
+        peer.status
+    );
+    Some(wait(Reason::PeerUnknown, message))
 }
 
 /// Whether the decision depends on [`StartFacts::stored_peers`], which takes a scan of the log.
@@ -58,7 +91,7 @@ pub fn finding(facts: &StartFacts<'_>) -> Option<String> {
 }
 
 /// Whether the volume has data that neither the marker, a recovery nor a leader has confirmed.
-fn may_apply(facts: &StartFacts<'_>) -> bool {
+pub(super) fn may_apply(facts: &StartFacts<'_>) -> bool {
     let node_id = facts.volume.node_id.as_ref();
     let recorded_id = (facts.marker.marker()).and_then(|it| it.node_ids.get(facts.pod_name));
     let is_known =

@@ -25,15 +25,11 @@ pub fn is_wanted(facts: &StartFacts<'_>, setting: Option<bool>) -> bool {
 /// Whether the agent may find a log to apply. It cannot if it forms a new cluster with peers that
 /// have all responded that they are empty. A join target that only Consul can resolve may lead to
 /// an existing cluster.
-pub fn may_have_log_to_apply(
-    facts: &StartFacts<'_>,
-    start: StartPlan,
-    has_unresolved_joins: bool,
-) -> bool {
+pub fn may_have_log_to_apply(facts: &StartFacts<'_>, start: StartPlan) -> bool {
     let peers = &facts.discovery.peers;
     let are_all_empty =
         |expected| 1 + peers.len() >= expected as usize && peers.iter().all(is_empty);
     start.rule != Rule::Bootstrap
-        || has_unresolved_joins
+        || facts.has_unresolved_joins
         || !start.bootstrap_expect.is_some_and(are_all_empty)
 }

@@ -1,12 +1,14 @@
 //! Tests for the start decision. Server N has the address 10.0.0.N, and this server is number 2.
 
 mod commit;
+mod first_pod;
 mod lost_node_id;
 mod missing_log;
 mod other_cluster;
 mod own_service;
 mod promotion;
 mod read_limit;
+mod reverted;
 mod state_file;
 mod vote;
 mod without_marker;
@@ -22,6 +24,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 const THIS_SERVER: &str = "consul-server-2";
 /// The offset between a server's old and new address.
 const ADDRESS_OFFSET: u8 = 100;
+const NOW_UNIX: u64 = 1_800_000_000;
 
 /// A change to the state file, and a change to the cluster marker.
 type RecordChanges = (fn(&mut PersistedState), fn(&mut Marker));
@@ -139,6 +142,11 @@ struct StartScenario {
     stored_peers: Vec<RaftPeer>,
     has_own_service: bool,
     may_lack_config: bool,
+    has_unresolved_joins: bool,
+    claim_uid: Option<String>,
+    last_position: Option<LogPosition>,
+    last_run_unix: Option<u64>,
+    first_pod: Option<&'static str>,
     replicas: Option<u32>,
     creates_pods_in_order: bool,
     includes_self: bool,
@@ -172,6 +180,11 @@ impl Default for StartScenario {
             stored_peers: Vec::new(),
             has_own_service: false,
             may_lack_config: false,
+            has_unresolved_joins: false,
+            claim_uid: None,
+            last_position: None,
+            last_run_unix: None,
+            first_pod: None,
             replicas: None,
             creates_pods_in_order: false,
             includes_self: true,
@@ -210,6 +223,7 @@ impl StartScenario {
             peers: self.peers,
             failures: self.failures,
             replicas: self.replicas,
+            first_pod: self.first_pod.map(str::to_owned),
             creates_pods_in_order: self.creates_pods_in_order,
             includes_self: self.includes_self,
             ..Discovery::default()
@@ -235,6 +249,11 @@ impl StartScenario {
             stored_peers: self.stored_peers,
             has_own_service: self.has_own_service,
             may_lack_config: self.may_lack_config,
+            has_unresolved_joins: self.has_unresolved_joins,
+            claim_uid: self.claim_uid.as_ref(),
+            last_position: self.last_position,
+            last_run_unix: self.last_run_unix,
+            now_unix: NOW_UNIX,
             volume: VolumeRecord {
                 has_data: self.has_data,
                 state: self.state.clone(),
@@ -1067,8 +1086,8 @@ fn start_now_is_suggested_only_if_it_yields_a_stable_leader() {
             peers,
             ..StartScenario::default()
         };
-        let is_suggested =
-            scenario.with_facts(|facts| should_suggest_start_now(facts, &decide(facts).blocker()));
+        let is_suggested = scenario
+            .with_facts(|facts| suggested_start_now(facts, &decide(facts).blocker()).is_some());
         assert_eq!(is_suggested, expected);
     }
 }
@@ -1170,11 +1189,7 @@ fn only_a_member_with_current_data_skips_unresponsive_peers() {
             ..StartScenario::default()
         };
         change(&mut scenario);
-        assert_eq!(
-            scenario.with_facts(starts_regardless_of_peers),
-            expected,
-            "{case}"
-        );
+        assert_eq!(scenario.with_facts(resumes_with_data), expected, "{case}");
     }
 }
 

@@ -11,31 +11,52 @@ use crate::cluster::marker::{Marker, MarkerStatus, is_claim_of};
 use crate::discovery::{Discovery, Peer, PeerStatus, PeerView};
 use convene_consul::quorum::is_majority;
 use convene_report::Reason;
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-/// Starts as a voter if that loses no write, and otherwise waits for a leader.
-pub(super) fn vote(facts: &StartFacts<'_>) -> Decision {
-    let Err(why) = check(facts) else {
-        return Decision::Start(Rule::Vote.start());
-    };
-    wait(
-        Reason::NoLeader,
-        format!(
-            "waiting for a leader, which is normal while servers start: a cluster exists, but no \
-             leader responds, and {why}. If this lasts for minutes, bring the missing servers or \
-             volumes back, or {}",
-            recovery_advice(facts)
-        ),
-    )
+/// Why an empty server must not vote.
+enum Obstacle {
+    /// It can go away when another server starts or responds.
+    Temporary(String),
+    /// Too few voters have data to elect a leader, and only the operator can change that.
+    Permanent(String),
 }
 
-/// Fails with the reason why this server must not vote.
-fn check(facts: &StartFacts<'_>) -> Result<(), String> {
+impl From<&str> for Obstacle {
+    fn from(why: &str) -> Self {
+        Self::Temporary(why.to_owned())
+    }
+}
+
+/// Starts as a voter if that loses no write, and otherwise waits for a leader or the operator.
+pub(super) fn vote(facts: &StartFacts<'_>) -> Decision {
+    let advice = recovery_advice(facts);
+    match check(facts) {
+        Ok(()) => Decision::Start(Rule::Vote.start()),
+        Err(Obstacle::Temporary(why)) => wait(
+            Reason::NoLeader,
+            format!(
+                "waiting for a leader, which is normal while servers start: a cluster exists, but \
+                 no leader responds, and {why}. If this lasts for minutes, bring the missing \
+                 servers or volumes back, or {advice}"
+            ),
+        ),
+        Err(Obstacle::Permanent(why)) => wait(
+            Reason::QuorumLost,
+            format!(
+                "bring the missing volumes back, or {advice}. The voters that have data are too \
+                 few to elect a leader, and this empty server waits, because {why}"
+            ),
+        ),
+    }
+}
+
+fn check(facts: &StartFacts<'_>) -> Result<(), Obstacle> {
     let empty_peers = check_by_responses(facts)?;
     match &facts.marker {
         MarkerStatus::Present(marker) => check_losses(facts, marker, &empty_peers),
         MarkerStatus::Unused => Ok(()),
-        MarkerStatus::Unreadable(_) => Err("the cluster marker cannot be read".to_owned()),
+        MarkerStatus::Unreadable(_) => Err("the cluster marker cannot be read".into()),
     }
 }
 
@@ -59,17 +80,17 @@ fn check_losses(
     facts: &StartFacts<'_>,
     marker: &Marker,
     empty_peers: &[&Peer],
-) -> Result<(), String> {
-    let absent_servers = marker.node_ids.keys().filter(|server| {
+) -> Result<(), Obstacle> {
+    let mut absent_servers = marker.node_ids.keys().filter(|server| {
         let mut running = facts.discovery.peers_with_cluster();
         marker.owners.iter().any(|owner| is_claim_of(owner, server))
             && !running.any(|(peer, _)| peer.name == **server)
     });
-    let others = empty_peers.iter().map(|it| &it.name).chain(absent_servers);
     [facts.pod_name]
         .into_iter()
-        .chain(others.map(String::as_str))
-        .try_for_each(|server| check_loss(marker, server))
+        .chain(empty_peers.iter().map(|peer| &*peer.name))
+        .try_for_each(|server| check_loss(marker, server).map_err(Obstacle::Permanent))?;
+    absent_servers.try_for_each(|server| check_loss(marker, server).map_err(Obstacle::Temporary))
 }
 
 fn check_loss(marker: &Marker, server: &str) -> Result<(), String> {
@@ -99,14 +120,14 @@ fn check_loss(marker: &Marker, server: &str) -> Result<(), String> {
 ///    elect the server with the older log.
 /// 5. Every non-voter responds with a log that is no newer. Otherwise it may have been promoted
 ///    since, and have writes that those voters lack.
-fn check_by_responses<'a>(facts: &'a StartFacts<'_>) -> Result<Vec<&'a Peer>, String> {
+fn check_by_responses<'a>(facts: &'a StartFacts<'_>) -> Result<Vec<&'a Peer>, Obstacle> {
     let views = || facts.discovery.peers_with_cluster().map(|(_, view)| view);
     // Prefer a view that includes the voter list, which ACLs may hide.
     let Some(view) = views().max_by_key(|view| view.servers.is_some()) else {
-        return Err("no server has data".to_owned());
+        return Err("no server has data".into());
     };
     if views().any(|other| other.raft_peers != view.raft_peers) {
-        return Err("the servers with data have different Raft peers".to_owned());
+        return Err("the servers with data have different Raft peers".into());
     }
     let voter_addresses = view.possible_voters();
     let mut voters = listed_peers(view, voter_addresses.iter());
@@ -120,22 +141,23 @@ fn check_by_responses<'a>(facts: &'a StartFacts<'_>) -> Result<Vec<&'a Peer>, St
         })
         .ok_or("no voter is known to have this server's name or address")?;
     voters.remove(own_index);
-    let (peers_with_data, empty_peers): (Vec<_>, Vec<_>) =
-        match_to_responding_peers(&voters, &facts.discovery)?
-            .into_iter()
-            .partition(|peer| has_own_data(facts, peer));
+    let (responding_voters, all_respond) = match_to_responding_peers(&voters, &facts.discovery);
+    let (peers_with_data, empty_peers): (Vec<_>, Vec<_>) = responding_voters
+        .into_iter()
+        .partition(|peer| has_own_data(facts, peer));
     let empty_count = 1 + empty_peers.len();
     if is_majority(empty_count, voter_addresses.len()) {
-        return Err(format!(
+        return Err(Obstacle::Permanent(format!(
             "{empty_count} of {} voters have no data, so the others may lack acknowledged writes",
             voter_addresses.len()
-        ));
+        )));
     }
+    all_respond?;
     if empty_count > 1 && view.servers.is_none() {
-        return Err(format!(
+        return Err(Obstacle::Temporary(format!(
             "the {empty_count} empty servers may be a quorum, because convene cannot read which Raft \
              peers are voters"
-        ));
+        )));
     }
     let views_with_data: Vec<_> = peers_with_data.into_iter().filter_map(Peer::view).collect();
     if view.are_enough_to_elect(&views_with_data) {
@@ -146,23 +168,26 @@ fn check_by_responses<'a>(facts: &'a StartFacts<'_>) -> Result<Vec<&'a Peer>, St
                  convene cannot read their voter status. With ACLs, that needs a token"
             }
         }
-        .to_owned());
+        .into());
     }
-    let survivor = match views_with_data[..] {
-        [first, ref others @ ..] if others.iter().all(|it| have_same_last_entry(first, it)) => {
-            first
-        }
+    let last_logs: Option<BTreeSet<_>> = views_with_data.iter().map(|it| it.last_log).collect();
+    let survivor_log = match Vec::from_iter(last_logs.unwrap_or_default())[..] {
+        [last_log] => last_log,
+        [] => return Err("the last log entry of the voters with data is unknown".into()),
         _ => {
-            return Err(
-                "the voters with data are not known to have the same last log entry".into(),
-            );
+            let why = "their logs differ, so it could elect the one that lacks writes";
+            return Err(Obstacle::Permanent(why.to_owned()));
         }
     };
     let non_voters = listed_peers(view, view.raft_peers.difference(&voter_addresses));
-    for peer in match_to_responding_peers(&non_voters, &facts.discovery)? {
-        let last_log = peer.view().and_then(|view| view.last_log);
-        if last_log.is_none() || last_log > survivor.last_log {
-            return Err(format!("{} may have become a voter", peer.name));
+    let (non_voters, all_respond) = match_to_responding_peers(&non_voters, &facts.discovery);
+    all_respond?;
+    for peer in non_voters {
+        let why = format!("{} may have become a voter", peer.name);
+        match peer.view().and_then(|view| view.last_log) {
+            None => return Err(Obstacle::Temporary(why)),
+            Some(last_log) if last_log > survivor_log => return Err(Obstacle::Permanent(why)),
+            Some(_) => {}
         }
     }
     Ok(empty_peers)
@@ -173,10 +198,6 @@ fn check_by_responses<'a>(facts: &'a StartFacts<'_>) -> Result<Vec<&'a Peer>, St
 fn has_own_data(facts: &StartFacts<'_>, peer: &Peer) -> bool {
     let marker = facts.marker.marker();
     peer.view().is_some() && !marker.is_some_and(|marker| marker.started_to_vote(&peer.name))
-}
-
-fn have_same_last_entry(one: &PeerView, other: &PeerView) -> bool {
-    one.last_log.is_some() && one.last_log == other.last_log
 }
 
 /// A Raft peer, as a server with data lists it.
@@ -218,25 +239,28 @@ fn clear_obsolete_names(voters: &mut [ListedPeer<'_>], facts: &StartFacts<'_>) {
     }
 }
 
-/// Matches each Raft peer to a distinct responding server.
+/// Matches each Raft peer to a distinct responding server. Returns those servers, and an error if a
+/// Raft peer has none.
 fn match_to_responding_peers<'a>(
     raft_peers: &[ListedPeer<'_>],
     discovery: &'a Discovery,
-) -> Result<Vec<&'a Peer>, String> {
+) -> (Vec<&'a Peer>, Result<(), Obstacle>) {
     let mut unmatched_peers: Vec<&Peer> = discovery
         .peers
         .iter()
         .filter(|peer| peer.is_running() || peer.status == PeerStatus::Empty)
         .collect();
-    let mut matched_peers = Vec::new();
+    let (mut matched_peers, mut result) = (Vec::new(), Ok(()));
     for listed in raft_peers {
-        let Some(index) = unmatched_peers.iter().position(|peer| listed.matches(peer)) else {
+        if let Some(index) = unmatched_peers.iter().position(|peer| listed.matches(peer)) {
+            matched_peers.push(unmatched_peers.remove(index));
+        } else {
             let address = listed.address.to_string();
-            return Err(format!("{} may have data", listed.name.unwrap_or(&address)));
-        };
-        matched_peers.push(unmatched_peers.remove(index));
+            let why = format!("{} may have data", listed.name.unwrap_or(&address));
+            result = result.and(Err(Obstacle::Temporary(why)));
+        }
     }
-    Ok(matched_peers)
+    (matched_peers, result)
 }
 
 impl ListedPeer<'_> {

@@ -61,10 +61,9 @@ pub enum Cause {
 impl Cause {
     /// Determines from its StatefulSet why the Pod with this ordinal is being deleted.
     pub fn of_deletion(pod: &Pod, ordinal: u32, set: &StatefulSet) -> Self {
-        let remaining = ordinals(set);
-        if set.metadata.deletion_timestamp.is_some() || remaining.is_empty() {
+        if is_torn_down(set) {
             Self::TornDown
-        } else if !remaining.contains(&ordinal) {
+        } else if !ordinals(set).contains(&ordinal) {
             Self::ScaledDown
         } else if is_convene_removed(pod, ordinal, set) {
             Self::ConveneRemoved
@@ -77,6 +76,11 @@ impl Cause {
     pub fn is_permanent_removal(self) -> bool {
         matches!(self, Self::ScaledDown | Self::Replaced | Self::TornDown)
     }
+}
+
+/// Whether the StatefulSet is being deleted or has no replicas.
+pub fn is_torn_down(set: &StatefulSet) -> bool {
+    set.metadata.deletion_timestamp.is_some() || ordinals(set).is_empty()
 }
 
 /// How a server shuts down. The variant names are logged as `plan`.

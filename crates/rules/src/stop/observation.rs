@@ -9,6 +9,9 @@ pub struct Observation {
     pub cluster: ClusterView,
     pub siblings: Siblings,
     pub pending_leave: PendingLeave,
+    /// The other Raft peers that a scale-down removes. `None` if that cannot be determined. Only a
+    /// server that will return looks for them, until it requests the restart lock.
+    pub scaled_down: Option<ServerAddrs>,
     /// Whether the servers are being uninstalled. Waiting for the other servers is then futile.
     pub is_uninstalled: bool,
     /// The voters that accept no connections. Probed only when the result could confirm a
@@ -30,7 +33,8 @@ pub enum Siblings {
     /// There is no sign that all of them are shutting down.
     #[default]
     MayKeepRunning,
-    /// The Kubernetes API reports that all their Pods are terminating.
+    /// The Kubernetes API reports that all their Pods are terminating. For a scaled-down server, that
+    /// no Pod will return either.
     AllTerminating,
     /// Some respond at their Pod IPs, but not at their addresses in the Raft configuration.
     AddressesChanged,
@@ -42,10 +46,8 @@ pub enum Siblings {
     FirstDown,
 }
 
-/// Whether another server is about to be removed from the Raft configuration.
-///
-/// A leaving server learns this from WAN gossip, which shows a leave 5 s before the removal. A
-/// restarting server checks whether a scaled-down server is still a Raft peer.
+/// Whether another server is about to be removed from the Raft configuration. A leaving server learns
+/// this from WAN gossip, which shows a leave 5 s before the removal.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum PendingLeave {
     #[default]

@@ -138,6 +138,8 @@ pub struct ShutdownParams {
     pub is_expected_back: bool,
     /// Whether the server may never return. If it gave up its leave, it would remain a dead voter.
     pub is_permanent: bool,
+    /// Whether a scale-down removes this server, and keeps others.
+    pub is_scaled_down: bool,
     /// Whether the per-Pod Service has a new address.
     pub address_changed: bool,
     /// The healthy voters outside this StatefulSet if the whole StatefulSet is shutting down.
@@ -159,6 +161,7 @@ pub fn plan(facts: ShutdownFacts) -> (Cause, ShutdownParams) {
         is_in_pod: facts.is_in_pod,
         is_expected_back: !cause.is_permanent_removal() && facts.leave == Leave::Auto,
         is_permanent: cause.is_permanent_removal() || facts.leave == Leave::Always,
+        is_scaled_down: cause == Cause::ScaledDown,
         address_changed: cause == Cause::AddressChanged,
         external_voters: facts.external_voters,
     };

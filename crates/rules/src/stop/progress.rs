@@ -8,13 +8,13 @@ mod rules;
 pub use lock::LockWait;
 
 use super::cause::ShutdownMode;
-use super::observation::{LockResult, Observation, PendingLeave, Siblings};
+use super::observation::{LockResult, Observation, Siblings};
 use super::plan::ShutdownParams;
 use super::restore::RestoreDetector;
 use super::stall::StallDetector;
 use super::timing::{LEADERLESS_TIMEOUT, LEAVE_RESERVE, STOP_RESERVE};
 use super::{CancelReason, KeepVoteReason, ShutdownStep, Verdict};
-use crate::view::{ClusterView, LeaderStatus};
+use crate::view::{ClusterView, LeaderStatus, ServerAddrs};
 use std::time::Duration;
 
 /// The state of one shutdown. The caller passes each observation to [`Self::advance`], runs the
@@ -41,8 +41,9 @@ struct ClusterHistory {
     had_leader_at: Duration,
     /// When the agent last reported its Raft peers.
     peers_known_at: Duration,
-    /// When it was last known whether another server is leaving.
-    pending_leave_known_at: Duration,
+    /// The last known [`Observation::scaled_down`], and when it was observed.
+    scaled_down: Option<ServerAddrs>,
+    scaled_down_known_at: Duration,
     /// When the cluster last had no voter to spare, or had a server that was not a voter yet.
     last_degraded_at: Option<Duration>,
     /// When the other voters were last short of a majority. `None` until a voter has lagged during
@@ -79,7 +80,8 @@ impl ClusterHistory {
         Self {
             had_leader_at: now,
             peers_known_at: now,
-            pending_leave_known_at: now,
+            scaled_down: None,
+            scaled_down_known_at: now,
             last_degraded_at: None,
             last_lag_at: None,
             first_ordinal_was_down: false,
@@ -97,8 +99,9 @@ impl ClusterHistory {
         if cluster.peers.is_some() {
             self.peers_known_at = now;
         }
-        if observed.pending_leave != PendingLeave::Unknown {
-            self.pending_leave_known_at = now;
+        if observed.scaled_down.is_some() {
+            self.scaled_down.clone_from(&observed.scaled_down);
+            self.scaled_down_known_at = now;
         }
         if cluster.has_non_voters() || !cluster.allows_restart() {
             self.last_degraded_at = Some(now);

@@ -1,6 +1,8 @@
 //! Derives from Pods and member lists what the other servers are doing during a shutdown.
 
+use super::cause::ShutdownMode;
 use super::observation::PendingLeave;
+use crate::cluster::peers::Sibling;
 use crate::view::{Replicas, ServerAddrs};
 use convene_consul::Member;
 use convene_kubernetes::pod;
@@ -50,6 +52,22 @@ pub fn are_others_terminating(replicas: &Replicas, own_pod_name: &str) -> bool {
         && replicas.pods.iter().all(|pod| {
             pod::is_terminating(pod) || pod.metadata.name.as_deref() == Some(own_pod_name)
         })
+}
+
+/// Returns the `scaled_down` peers for whose leave a server waits. There are none if it is about to
+/// leave, and the scale-down has meanwhile come to include it too.
+pub fn awaited_leaves(
+    scaled_down: &[Sibling],
+    own_pod: Option<&Ordinal>,
+    mode: ShutdownMode,
+) -> ServerAddrs {
+    if mode == ShutdownMode::Leave && scaled_down.iter().any(|it| Some(&it.pod) == own_pod) {
+        return ServerAddrs::new();
+    }
+    scaled_down
+        .iter()
+        .filter_map(|it| it.peer.socket())
+        .collect()
 }
 
 /// Determines from the WAN pool's `members` whether one of `servers` is leaving.

@@ -1,5 +1,6 @@
 //! Simulates shutdowns second by second, and checks the verdict and when it is reached.
 
+mod scale_down;
 mod waits;
 
 use super::ShutdownStep::{
@@ -31,6 +32,7 @@ type ObservationChange = fn(&mut Observation);
 fn healthy() -> Observation {
     Observation {
         cluster: views::healthy(3, 2, 0),
+        scaled_down: Some(servers(&[])),
         ..Observation::default()
     }
 }
@@ -148,6 +150,9 @@ const FIRST_DOWN: ObservationChange = |it| it.siblings = FirstDown;
 /// Another server is leaving the cluster.
 const PENDING_LEAVE: ObservationChange = |it| it.pending_leave = PendingLeave::InProgress;
 const NO_PENDING_LEAVE: ObservationChange = |it| it.pending_leave = PendingLeave::Absent;
+const ONE_SCALED_DOWN: ObservationChange = |it| it.scaled_down = Some(servers(&[1]));
+const NONE_SCALED_DOWN: ObservationChange = |it| it.scaled_down = Some(servers(&[]));
+const SCALE_DOWN_UNKNOWN: ObservationChange = |it| it.scaled_down = None;
 const FIVE_VOTERS: ObservationChange = |it| it.cluster = views::healthy(5, 2, 0);
 const TWO_VOTERS: ObservationChange = |it| it.cluster.peers = Some(servers(&[0, 2]));
 
@@ -388,11 +393,11 @@ fn outside_kubernetes_a_restart_waits_longer_only_for_a_promotion() {
         is_in_pod: false,
         ..rollout()
     };
-    let (no_leave, one_is_down) = ((0, NO_PENDING_LEAVE), (0, ONE_IS_DOWN));
+    let one_is_down = (0, ONE_IS_DOWN);
     #[rustfmt::skip]
     let cases: &[VerdictCase] = &[
-        ("all may be stopping", &[no_leave, one_is_down], UNSAFE_RESTART, 2),
-        ("a promotion", &[no_leave, one_is_down, (0, NON_VOTER_JOINS), (9, RECOVERS)], SAFE_RESTART, 9),
+        ("all may be stopping", &[one_is_down], UNSAFE_RESTART, 2),
+        ("a promotion", &[one_is_down, (0, NON_VOTER_JOINS), (9, RECOVERS)], SAFE_RESTART, 9),
     ];
     assert_verdicts(&on_a_host, LockResult::Skipped, cases);
 }
@@ -470,12 +475,11 @@ fn restart_waits_for_the_lock_and_a_majority() {
         mode: ShutdownMode::Restart,
         ..leave_in_pod()
     };
-    let no_leave = (0, NO_PENDING_LEAVE);
     let exited: ObservationChange = |it| it.cluster.leader_status = LeaderStatus::Refused;
     let addresses_changed: ObservationChange = |it| it.siblings = Siblings::AddressesChanged;
     let never_joined: ObservationChange = |it| it.cluster.peers = Some(servers(&[]));
     let cases: &[(_, &[_], _, _)] = &[
-        ("healthy", &[no_leave], SAFE_RESTART, 0),
+        ("healthy", &[], SAFE_RESTART, 0),
         (
             "it has never joined",
             &[(0, never_joined)],
@@ -484,7 +488,7 @@ fn restart_waits_for_the_lock_and_a_majority() {
         ),
         (
             "other addresses changed, but a majority works",
-            &[no_leave, (0, addresses_changed)],
+            &[(0, addresses_changed)],
             SAFE_RESTART,
             0,
         ),
@@ -496,51 +500,44 @@ fn restart_waits_for_the_lock_and_a_majority() {
         ),
         (
             "a scale-down",
-            &[(0, PENDING_LEAVE), (8, NO_PENDING_LEAVE)],
+            &[(0, ONE_SCALED_DOWN), (8, NONE_SCALED_DOWN)],
             SAFE_RESTART,
             8,
         ),
         (
             "a scale-down that hangs",
-            &[(0, PENDING_LEAVE)],
+            &[(0, ONE_SCALED_DOWN)],
             SAFE_RESTART,
             15,
         ),
-        ("scale-down status unknown", &[], SAFE_RESTART, 5),
+        (
+            "scale-down status unknown",
+            &[(0, SCALE_DOWN_UNKNOWN)],
+            SAFE_RESTART,
+            5,
+        ),
         (
             "one returns",
-            &[no_leave, (0, ONE_IS_DOWN), (7, RECOVERS)],
+            &[(0, ONE_IS_DOWN), (7, RECOVERS)],
             SAFE_RESTART,
             7,
         ),
-        (
-            "one stays down",
-            &[no_leave, (0, ONE_IS_DOWN)],
-            UNSAFE_RESTART,
-            25,
-        ),
+        ("one stays down", &[(0, ONE_IS_DOWN)], UNSAFE_RESTART, 25),
         (
             "the leader's disk hangs",
-            &[no_leave, (0, LEADER_BLOCKED), (20, RECOVERS)],
+            &[(0, LEADER_BLOCKED), (20, RECOVERS)],
             SAFE_RESTART,
             22,
         ),
         (
             "a follower's disk works for a moment",
-            &[
-                no_leave,
-                (0, ONE_LAGS),
-                (5, RECOVERS),
-                (6, ONE_LAGS),
-                (10, RECOVERS),
-            ],
+            &[(0, ONE_LAGS), (5, RECOVERS), (6, ONE_LAGS), (10, RECOVERS)],
             SAFE_RESTART,
             12,
         ),
         (
             "the leader's disk works for a moment, and an election follows",
             &[
-                no_leave,
                 (0, LEADER_BLOCKED),
                 (5, RECOVERS),
                 (6, NO_LEADER),
@@ -551,27 +548,21 @@ fn restart_waits_for_the_lock_and_a_majority() {
         ),
         (
             "one of five lags",
-            &[no_leave, (0, FIVE_VOTERS), (0, ONE_LAGS)],
+            &[(0, FIVE_VOTERS), (0, ONE_LAGS)],
             SAFE_RESTART,
             0,
         ),
-        ("no leader", &[no_leave, (0, NO_LEADER)], UNSAFE_RESTART, 10),
+        ("no leader", &[(0, NO_LEADER)], UNSAFE_RESTART, 10),
         (
             "agent cannot be queried",
-            &[no_leave, (0, UNOBSERVABLE)],
+            &[(0, UNOBSERVABLE)],
             UNSAFE_RESTART,
             10,
         ),
-        ("frozen", &[no_leave, (0, FROZEN)], UNSAFE_RESTART, 10),
+        ("frozen", &[(0, FROZEN)], UNSAFE_RESTART, 10),
         (
             "frozen for a moment, while one is down",
-            &[
-                no_leave,
-                (0, FROZEN),
-                (9, RECOVERS),
-                (9, ONE_IS_DOWN),
-                (20, RECOVERS),
-            ],
+            &[(0, FROZEN), (9, RECOVERS), (9, ONE_IS_DOWN), (20, RECOVERS)],
             SAFE_RESTART,
             20,
         ),
@@ -584,19 +575,19 @@ fn restart_waits_for_the_lock_and_a_majority() {
     ];
     assert_verdicts(&restart, LockResult::Taken, cases);
     let cases: &[(_, &[_], _, _)] = &[
-        ("the lock is taken over", &[no_leave], SAFE_RESTART, 15),
-        ("no leader", &[no_leave, (0, NO_LEADER)], UNSAFE_RESTART, 10),
-        ("frozen", &[no_leave, (0, FROZEN)], UNSAFE_RESTART, 15),
+        ("the lock is taken over", &[], SAFE_RESTART, 15),
+        ("no leader", &[(0, NO_LEADER)], UNSAFE_RESTART, 10),
+        ("frozen", &[(0, FROZEN)], UNSAFE_RESTART, 15),
         (
             "agent cannot be queried",
-            &[no_leave, (0, UNOBSERVABLE)],
+            &[(0, UNOBSERVABLE)],
             UNSAFE_RESTART,
             15,
         ),
     ];
     assert_verdicts(&restart, held_by_other(), cases);
     assert_eq!(
-        simulate(restart, LockResult::Unknown, &[no_leave]),
+        simulate(restart, LockResult::Unknown, &[]),
         (SAFE_RESTART, 5)
     );
 }
@@ -653,80 +644,68 @@ fn rollout() -> ShutdownParams {
 
 #[test]
 fn restart_stops_waiting_when_the_cluster_cannot_commit() {
-    let (no_leave, stalled) = ((0, NO_PENDING_LEAVE), (0, STALLED_LEADER));
+    let stalled = (0, STALLED_LEADER);
     let one_refuses_connections: ObservationChange = |it| it.down = servers(&[1]);
     let leader_appends: ObservationChange = |it| it.cluster.last_log = Some((1, 20));
     let follower_replicates: ObservationChange = |it| status_mut(it, 0).last_log = Some((1, 10));
     let old_snapshot: ObservationChange = |it| it.snapshots = vec![snapshot(9, false)];
     let repeated_resignations: Vec<_> = (0..120)
         .map(|second| (second, [RESIGNED, ELECTION][second as usize / 4 % 2]))
-        .chain([no_leave])
         .collect();
     let cases: &[VerdictCase] = &[
-        ("leader", &[no_leave, stalled], UNSAFE_RESTART, 10),
+        ("leader", &[stalled], UNSAFE_RESTART, 10),
         (
             "only the leader's log grows",
-            &[no_leave, stalled, (5, leader_appends)],
+            &[stalled, (5, leader_appends)],
             UNSAFE_RESTART,
             10,
         ),
         (
             "last commit at 5 s",
-            &[no_leave, stalled, (5, follower_replicates)],
+            &[stalled, (5, follower_replicates)],
             UNSAFE_RESTART,
             15,
         ),
         (
             "old snapshot",
-            &[no_leave, stalled, (0, old_snapshot)],
+            &[stalled, (0, old_snapshot)],
             UNSAFE_RESTART,
             10,
         ),
         (
             "scale-down pending",
-            &[(0, PENDING_LEAVE), stalled],
+            &[(0, ONE_SCALED_DOWN), stalled],
             UNSAFE_RESTART,
             10,
         ),
         (
             "one follower is stalled and one is down",
-            &[
-                no_leave,
-                stalled,
-                (0, ONE_IS_DOWN),
-                (0, one_refuses_connections),
-            ],
+            &[stalled, (0, ONE_IS_DOWN), (0, one_refuses_connections)],
             UNSAFE_RESTART,
             10,
         ),
         (
             "some queries are lost",
-            &[no_leave, stalled, (4, ONE_IS_DOWN), (12, STALLED_LEADER)],
+            &[stalled, (4, ONE_IS_DOWN), (12, STALLED_LEADER)],
             UNSAFE_RESTART,
             12,
         ),
-        (
-            "follower",
-            &[no_leave, (0, STALLED_OTHER_LEADER)],
-            UNSAFE_RESTART,
-            30,
-        ),
+        ("follower", &[(0, STALLED_OTHER_LEADER)], UNSAFE_RESTART, 30),
         (
             "a new leader is blocked because it cannot commit",
-            &[no_leave, (0, STALLED_OTHER_LEADER), (0, LEADER_BLOCKED)],
+            &[(0, STALLED_OTHER_LEADER), (0, LEADER_BLOCKED)],
             UNSAFE_RESTART,
             30,
         ),
         (
             "a backup left its scratch file on the leader",
-            &[no_leave, stalled, (0, HAS_SCRATCH_FILE)],
+            &[stalled, (0, HAS_SCRATCH_FILE)],
             UNSAFE_RESTART,
             10,
         ),
         (
             "a backup left its scratch file on a follower",
             &[
-                no_leave,
                 (0, STALLED_OTHER_LEADER),
                 (0, LEADER_BLOCKED),
                 (0, HAS_SCRATCH_FILE),
@@ -743,7 +722,7 @@ fn restart_stops_waiting_when_the_cluster_cannot_commit() {
     ];
     assert_verdicts(&rollout(), LockResult::Taken, cases);
     assert_verdicts(&rollout(), held_by_other(), cases);
-    let blocked_leader = [no_leave, (0, IS_LEADER), (0, LEADER_BLOCKED)];
+    let blocked_leader = [(0, IS_LEADER), (0, LEADER_BLOCKED)];
     assert_eq!(
         simulate(rollout(), held_by_other(), &blocked_leader),
         (SAFE_RESTART, 10)
@@ -760,7 +739,7 @@ fn restart_stops_waiting_when_the_cluster_cannot_commit() {
 
 #[test]
 fn restart_keeps_waiting_without_evidence_of_a_stall() {
-    let (no_leave, stalled) = ((0, NO_PENDING_LEAVE), (0, STALLED_LEADER));
+    let stalled = (0, STALLED_LEADER);
     let one_refuses_connections: ObservationChange = |it| it.down = servers(&[1]);
     let unknown_log: ObservationChange = |it| {
         it.cluster = views::healthy(3, 2, 2);
@@ -773,29 +752,20 @@ fn restart_keeps_waiting_without_evidence_of_a_stall() {
         it.cluster.last_log = Some((1, 999));
         status_mut(it, 0).last_log.as_mut().unwrap().1 += 1;
     };
-    let slow_replication: Vec<_> = [no_leave, stalled]
+    let slow_replication: Vec<_> = [stalled]
         .into_iter()
         .chain((0..15).map(|round| (round * 8, replicates_one_entry)))
         .collect();
     let writes_snapshot: ObservationChange = |it| it.snapshots = vec![snapshot(9, true)];
     let cases: [(_, &[_]); 12] = [
-        (
-            "periodic snapshot",
-            &[no_leave, stalled, (0, writes_snapshot)],
-        ),
+        ("periodic snapshot", &[stalled, (0, writes_snapshot)]),
         (
             "snapshot upload",
-            &[
-                no_leave,
-                stalled,
-                (0, LEADER_BLOCKED),
-                (0, HAS_SCRATCH_FILE),
-            ],
+            &[stalled, (0, LEADER_BLOCKED), (0, HAS_SCRATCH_FILE)],
         ),
         (
             "snapshot install from a blocked leader",
             &[
-                no_leave,
                 (0, STALLED_OTHER_LEADER),
                 (0, LEADER_BLOCKED),
                 (0, RESTORING),
@@ -803,38 +773,28 @@ fn restart_keeps_waiting_without_evidence_of_a_stall() {
         ),
         (
             "idle follower",
-            &[no_leave, (0, ONE_IS_DOWN), (0, one_refuses_connections)],
+            &[(0, ONE_IS_DOWN), (0, one_refuses_connections)],
         ),
         (
             "idle leader",
             &[
-                no_leave,
                 (0, IS_LEADER),
                 (0, ONE_IS_DOWN),
                 (0, one_refuses_connections),
             ],
         ),
-        (
-            "this server completes the majority",
-            &[no_leave, (0, ONE_LAGS)],
-        ),
+        ("this server completes the majority", &[(0, ONE_LAGS)]),
         ("slow replication", &slow_replication),
-        (
-            "one follower may be fine",
-            &[no_leave, stalled, (0, ONE_IS_DOWN)],
-        ),
-        ("unknown logs", &[no_leave, (0, unknown_log)]),
+        ("one follower may be fine", &[stalled, (0, ONE_IS_DOWN)]),
+        ("unknown logs", &[(0, unknown_log)]),
         (
             "unknown own log",
-            &[no_leave, (0, STALLED_OTHER_LEADER), (0, unknown_own_log)],
+            &[(0, STALLED_OTHER_LEADER), (0, unknown_own_log)],
         ),
-        (
-            "the leader may be restoring",
-            &[no_leave, (0, LEADER_BLOCKED)],
-        ),
+        ("the leader may be restoring", &[(0, LEADER_BLOCKED)]),
         (
             "snapshot install",
-            &[no_leave, (0, STALLED_OTHER_LEADER), (0, RESTORING)],
+            &[(0, STALLED_OTHER_LEADER), (0, RESTORING)],
         ),
     ];
     for (case, changes) in cases {
@@ -875,7 +835,7 @@ fn slow_restore_is_awaited_in_a_rollout_and_in_a_scale_down() {
 
 #[test]
 fn leader_waits_for_its_restore_only_while_that_makes_progress() {
-    let (no_leave, leads, restoring) = ((0, NO_PENDING_LEAVE), (0, IS_LEADER), (0, RESTORING));
+    let (leads, restoring) = ((0, IS_LEADER), (0, RESTORING));
     let grows: ObservationChange = |it| it.snapshots[0].bytes += 1;
     let completes: ObservationChange = |it| it.snapshots[0].is_partial = false;
     let fails: ObservationChange = |it| it.snapshots.clear();
@@ -886,43 +846,25 @@ fn leader_waits_for_its_restore_only_while_that_makes_progress() {
             status.last_log = None;
         }
     };
-    let endless: Vec<_> = [no_leave, leads, restoring]
+    let endless: Vec<_> = [leads, restoring]
         .into_iter()
         .chain((1..12).map(|round| (round * 10, grows)))
         .collect();
     let cases: &[(_, &[_], _)] = &[
-        ("no progress", &[no_leave, leads, restoring], 30),
-        ("grows", &[no_leave, leads, restoring, (20, grows)], 50),
-        (
-            "fsync",
-            &[no_leave, leads, restoring, (20, DEVICE_WRITES)],
-            50,
-        ),
+        ("no progress", &[leads, restoring], 30),
+        ("grows", &[leads, restoring, (20, grows)], 50),
+        ("fsync", &[leads, restoring, (20, DEVICE_WRITES)], 50),
         (
             "other writes after the fsync",
-            &[
-                no_leave,
-                leads,
-                restoring,
-                (10, completes),
-                (20, DEVICE_WRITES),
-            ],
+            &[leads, restoring, (10, completes), (20, DEVICE_WRITES)],
             40,
         ),
-        ("fails", &[no_leave, leads, restoring, (4, fails)], 4),
+        ("fails", &[leads, restoring, (4, fails)], 4),
         ("outlasts the grace period", &endless, 115),
-        ("ordinary snapshot", &[no_leave, leads, (0, ordinary)], 0),
-        (
-            "leftover",
-            &[no_leave, leads, restoring, (0, earlier_term)],
-            0,
-        ),
-        (
-            "unknown logs",
-            &[no_leave, leads, restoring, (0, unknown_logs)],
-            0,
-        ),
-        ("follower", &[no_leave, restoring], 0),
+        ("ordinary snapshot", &[leads, (0, ordinary)], 0),
+        ("leftover", &[leads, restoring, (0, earlier_term)], 0),
+        ("unknown logs", &[leads, restoring, (0, unknown_logs)], 0),
+        ("follower", &[restoring], 0),
     ];
     for (case, changes, second) in cases {
         let outcome = simulate(rollout(), LockResult::Taken, changes);
@@ -985,6 +927,10 @@ fn is_any_shutdown_late(surplus: u64) -> bool {
         FIRST_DOWN,
         PENDING_LEAVE,
         NO_PENDING_LEAVE,
+        ONE_SCALED_DOWN,
+        SCALE_DOWN_UNKNOWN,
+        scale_down::BOTH_SCALED_DOWN,
+        scale_down::IS_ALONE,
         FIVE_VOTERS,
         TWO_VOTERS,
         RESTORING,
@@ -999,6 +945,7 @@ fn is_any_shutdown_late(surplus: u64) -> bool {
             is_in_pod: random.u8(..4) > 0,
             is_expected_back: random.bool(),
             is_permanent: random.bool(),
+            is_scaled_down: random.bool(),
             address_changed: random.bool(),
             external_voters: servers(if random.u8(..4) == 0 { &[0, 1] } else { &[] }),
         };

@@ -18,6 +18,9 @@ impl fmt::Display for WaitReason {
             Self::RestartLock => "the restart lock",
             Self::Promotion => "a server that has joined to become a voter",
             Self::OtherLeave => "another server to leave the cluster",
+            Self::RemainingServer => {
+                "a remaining server to join, because this one has the only vote"
+            }
             Self::Restore => "the restore of a snapshot to complete",
             Self::RaftPeers => "the agent to report its Raft peers",
             Self::ExternalVoters => "the voters outside this StatefulSet to report a leader",

@@ -4,15 +4,18 @@ use convene_rules::cluster::ledger::{AgentStart, NodeIdSource, VolumeRecord};
 use convene_rules::cluster::marker::MarkerStatus;
 use convene_rules::discovery::{Discovery, Peer, PeerStatus};
 use convene_rules::start::commit::votes;
+use convene_rules::start::reverted::is_reverted;
 use convene_rules::start::{Expect, Identity, StartFacts, StartPlan, inherited_node_id};
 use convene_rules::view::{ClusterView, ServerStatus};
 use convene_rules::volume::PersistedState;
 use raft::{Raft, ip};
 use std::time::Duration;
 
+pub const STATEFUL_SET: &str = "consul-server";
+
 /// Returns the name of a server's Pod, which is also its name in Consul and in the marker.
 pub fn name(server: usize) -> String {
-    format!("consul-server-{server}")
+    format!("{STATEFUL_SET}-{server}")
 }
 
 /// Returns a peer as discovery would report it.
@@ -58,6 +61,11 @@ pub fn start_facts<'a>(
         stored_peers: Vec::new(),
         has_own_service: false,
         may_lack_config: false,
+        has_unresolved_joins: false,
+        claim_uid: None,
+        last_position: None,
+        last_run_unix: None,
+        now_unix: 0,
         discovery,
         siblings: Discovery::default(),
         waited: Duration::ZERO,
@@ -69,6 +77,7 @@ pub fn agent_start(start: StartPlan, facts: &StartFacts<'_>) -> AgentStart {
     AgentStart {
         archive: start.archive,
         votes: votes(start, facts),
+        is_reverted: is_reverted(facts),
         node_id: NodeIdSource::Chosen {
             new: String::new(),
             inherited: inherited_node_id(start, facts),

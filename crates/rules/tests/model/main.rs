@@ -18,21 +18,22 @@
 //!
 //! A server that lost its disk counts as lost until it has every committed entry again and all
 //! healthy servers list it as a voter. A server that was running during `convene recover` also
-//! counts as lost until it has recorded the recovery. Two kinds of data loss are allowed: `convene
-//! recover` may lose writes that only lost servers had, and deleting all volumes loses all writes.
+//! counts as lost until it has recorded the recovery. Three kinds of data loss are allowed: `convene
+//! recover` may lose writes that only lost servers had, deleting all volumes loses all writes, and a
+//! server that starts with the warning `DataLost` gives up the writes that its volume lacks.
 //!
 //! The model is more permissive than hashicorp/raft: servers grant votes even while they have a
 //! leader, there is no pre-vote, and leaders step down only at the end of a schedule. It has no
 //! leadership transfers, only a recovery creates a snapshot, and no volume loses only its log. It
 //! also makes assumptions that convene does not enforce:
 //!
-//! - A single disk is never rolled back in place, which Consul cannot detect either.
+//! - A single disk is reverted in place only to before the position that the marker has recorded.
 //! - A Kubernetes API outage ends before a server with data stops waiting for the API.
 //! - A new cluster writes its marker before it acknowledges a write.
 //! - The servers with data survive until the servers that voted for them have their log.
 //!
-//! Two more searches use the same Raft model, with pre-vote. [`pods`] models servers without RBAC
-//! permissions whose addresses change. `crates/rescue/tests/model` adds Pods, PVCs and time.
+//! Two more searches use the same Raft model, with pre-vote. [`pods`] models servers without a
+//! marker whose addresses change. `crates/rescue/tests/model` adds Pods, PVCs and time.
 //!
 //! All searches use a fixed seed, and shrink a failing schedule before printing it. Set
 //! `CONVENE_SCHEDULES=200000` to change the number of schedules per search. Run long searches with
@@ -382,4 +383,28 @@ fn api_error_is_not_treated_as_a_missing_marker() {
     ];
     let schedule = after_a_loss(DiskEvent::Wipe(1), &then);
     assert_waits_for_data(StartRules::ErrorMeansNoMarker, 1, &schedule);
+}
+
+/// Server 2 has found no cluster, but before it records its start, the others form one and stop.
+#[test]
+fn server_does_not_bootstrap_if_a_cluster_forms_before_it_writes_the_marker() {
+    let schedule = |then: Vec<DiskEvent>| {
+        [
+            vec![
+                DiskEvent::Reinstall(vec![0, 1, 2]),
+                DiskEvent::ReadMarker(2),
+            ],
+            vec![DiskEvent::Discover(2, vec![0, 1]), DiskEvent::Scale(2)],
+            started(&[0, 1], 3),
+            then,
+            vec![DiskEvent::Scale(3), DiskEvent::Start(2)],
+        ]
+    };
+    let starts = |then| {
+        run(StartRules::Convene, 3, &schedule(then))
+            .unwrap()
+            .runs(2)
+    };
+    assert!(starts(Vec::new()));
+    assert!(!starts([elected(0, &[1]), written(0, &[1])].concat()));
 }

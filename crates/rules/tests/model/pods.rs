@@ -7,18 +7,24 @@
 //!    without losing data. A server counts as lost from the moment it loses its disk or its vote
 //!    until it is a voter again.
 //!
-//! convene's production code decides when a server starts, which node ID it uses, and how it shuts
-//! down ([`decisions`]). [`consul`] models elections and autopilot. A server may come back at a new
+//! convene's production code decides when a server starts, which node ID it uses ([`start`]), and how it
+//! shuts down ([`stop`]). [`consul`] models elections and autopilot. A server may come back at a new
 //! address, at its previous one, or at another server's. Time advances in seconds.
+//!
+//! [`restarts`], [`scale_down`] and [`volumes`] use the same model for other setups and events.
 //!
 //! The model omits Consul behavior that is the same in both runs. Gossip always lists every running
 //! agent. A server that took over another's address receives its requests, but counts only once. An
 //! empty server that finds no cluster starts just as plain Consul would, so property 1 no longer
-//! applies if Raft lists its address. That limitation is documented in `docs/limits.md`.
+//! applies if Raft lists its address. Nor does it once an empty server votes while a server that
+//! autopilot has removed is down. Both limits are documented in `docs/limits.md`.
 
 mod consul;
-mod decisions;
 mod restarts;
+mod scale_down;
+mod start;
+mod stop;
+mod volumes;
 mod world;
 
 use raft::RaftCluster;
@@ -27,7 +33,7 @@ use std::collections::BTreeSet;
 use world::{PodEvent, PodRules, PodWorld};
 
 /// The exclusive upper bound of [`Draw::kind`].
-const KINDS: u8 = 40;
+const KINDS: u8 = 43;
 
 /// The same schedule, played with convene and with plain Consul.
 #[derive(Clone)]
@@ -126,6 +132,9 @@ fn events(world: &PodWorld, draw: &Draw) -> Vec<PodEvent> {
         30..32 => vec![PodEvent::Delete(vec![a]), PodEvent::Pass(12)],
         32..35 => vec![at_new_address],
         35..37 => vec![PodEvent::Return(a, world.pods[a].address)],
+        40 => vec![PodEvent::MoveRaftAside(a), at_new_address],
+        41 => vec![PodEvent::EarlierVolumes(vec![a]), at_new_address],
+        42 => vec![PodEvent::Slow(a)],
         _ => vec![PodEvent::Return(a, world.pods[b].address)],
     }
 }
@@ -133,7 +142,7 @@ fn events(world: &PodWorld, draw: &Draw) -> Vec<PodEvent> {
 /// Checks property 1, and describes the violation if there is one.
 fn find_extra_write_loss(paired: &PairedRun) -> Option<String> {
     let convene = paired.convene.settled(None);
-    if convene.lost.is_empty() || convene.has_bootstrapped_at_listed_address {
+    if convene.lost.is_empty() || convene.has_reached_known_limit {
         return None;
     }
     let plain = paired.plain.settled(None);

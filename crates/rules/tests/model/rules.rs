@@ -1,14 +1,15 @@
 //! Decides whether a server may start. `StartRules::Convene` calls convene's production code. The
 //! other variants are deliberately weakened, to prove that the tests detect the resulting failures.
 
-use crate::facts::{agent_start, name, peer, start_facts};
+use crate::facts::{STATEFUL_SET, agent_start, name, peer, start_facts};
 use crate::world::ModelServer;
 use convene_consul::{RaftServer, known_position};
 use convene_rules::cluster::ledger::AgentStart;
 use convene_rules::cluster::marker::{Marker, MarkerStatus};
 use convene_rules::discovery::{Discovery, Peer, PeerStatus, PeerView};
+use convene_rules::start::commit::{recheck, requires_marker_write};
 use convene_rules::start::{
-    Decision, Rule, StartFacts, decide, should_suggest_start_now, start_now,
+    Decision, Identity, Rule, StartFacts, StartPlan, decide, reverted, suggested_start_now,
 };
 use raft::{Raft, socket};
 use std::time::Duration;
@@ -27,6 +28,8 @@ pub enum StartRules {
     WithoutRemovals,
     /// Copied volumes are not detected.
     WithoutCopies,
+    /// The marker has no log positions.
+    WithoutLogs,
     /// convene with per-Pod Services and a Role, but without PVCs, and so without a cluster marker.
     WithServicesOnly,
     /// The operator creates `start-now` whenever convene suggests it, so empty servers vote even if
@@ -61,6 +64,16 @@ pub enum StartRules {
     SkipsPrecondition(&'static str),
     /// Every server starts immediately, like plain Consul.
     None,
+}
+
+/// The result of one round of a server's start.
+pub struct StartOutcome {
+    /// `None` if the server waits.
+    pub start: Option<AgentStart>,
+    /// Whether the marker must record that the volume is reverted.
+    pub must_announce: bool,
+    /// Whether the server starts with the warning `DataLost`.
+    pub accepts_loss: bool,
 }
 
 /// Returns what a running server reports about its cluster.
@@ -121,6 +134,22 @@ fn assume_equal_logs(peers: &mut [Peer]) {
     }
 }
 
+/// Decides with the `earlier` marker, and then handles the conflict when writing it. Returns `None`
+/// if that decision writes no marker, and `Some(None)` if the server has to wait after all.
+fn decide_then_recheck(earlier: MarkerStatus, facts: &StartFacts<'_>) -> Option<Option<StartPlan>> {
+    earlier.marker()?;
+    let earlier_facts = StartFacts {
+        marker: earlier,
+        ..facts.clone()
+    };
+    match decide(&earlier_facts) {
+        Decision::Start(plan) if requires_marker_write(plan, facts) => {
+            Some((recheck(plan, facts) == Decision::Start(plan)).then_some(plan))
+        }
+        _ => None,
+    }
+}
+
 impl StartRules {
     pub fn uses_marker(self) -> bool {
         !matches!(
@@ -129,8 +158,7 @@ impl StartRules {
         )
     }
 
-    /// Returns how a server starts after discovery, or `None` if it must wait. `replicas` is the
-    /// StatefulSet's replica count.
+    /// Decides after discovery. `replicas` is the StatefulSet's replica count.
     pub fn start(
         self,
         number: usize,
@@ -138,9 +166,8 @@ impl StartRules {
         server: &ModelServer,
         marker: MarkerStatus,
         is_copy_among_originals: bool,
-    ) -> Option<AgentStart> {
+    ) -> StartOutcome {
         let mut peers = peers(number, replicas, server);
-        let has_queried_all = peers.iter().all(|peer| peer.status != not_queried());
         let marker = self.weaken(marker);
         if self == Self::VoteDespiteLogs {
             assume_equal_logs(&mut peers);
@@ -160,40 +187,60 @@ impl StartRules {
             _ => Duration::from_secs(3600),
         };
         let is_copy_among_originals = is_copy_among_originals && self != Self::WithoutCopies;
-        let name = name(number);
+        let (name, claim_uid) = (name(number), server.claim.to_string());
         let facts = StartFacts {
+            identity: Identity {
+                stateful_set: Some(STATEFUL_SET),
+                ..Identity::default()
+            },
+            claim_uid: Some(&claim_uid),
+            last_position: Some(server.disk.raft.last_log_position()),
             peer_on_old_claim: is_copy_among_originals.then(|| "another server".to_owned()),
             marker,
             has_own_service: self == Self::WithServicesOnly,
             waited,
             ..start_facts(&name, number, replicas, volume, discovery)
         };
+        let plan = match &server.earlier_marker {
+            Some(earlier) => decide_then_recheck(self.weaken(earlier.clone()), &facts),
+            None => None,
+        };
+        let plan = plan.unwrap_or_else(|| self.plan(number, &facts));
+        StartOutcome {
+            start: plan.map(|plan| agent_start(plan, &facts)),
+            must_announce: plan.is_none() && reverted::must_announce(&facts),
+            accepts_loss: plan.is_some_and(|plan| reverted::warning(&facts, plan).is_some()),
+        }
+    }
+
+    fn plan(self, number: usize, facts: &StartFacts<'_>) -> Option<StartPlan> {
+        let mut peers = facts.discovery.peers.iter();
+        let has_queried_all = peers.all(|peer| peer.status != not_queried());
         let mut omits_this_server = facts
             .discovery
             .peers_with_cluster()
             .map(|(_, view)| !view.raft_peers.contains(&socket(number)));
         let may_start = match self {
             Self::None => true,
-            Self::AnyPeer | Self::AllRespondingPeers if !server.disk.is_empty() => true,
+            Self::AnyPeer | Self::AllRespondingPeers if facts.volume.has_data => true,
             Self::AnyPeer | Self::AllRespondingPeers if !has_queried_all => false,
             Self::AnyPeer => omits_this_server.any(|omits| omits),
             Self::AllRespondingPeers => {
                 omits_this_server.next()? && omits_this_server.all(|omits| omits)
             }
             _ => {
-                return match decide(&facts) {
-                    Decision::Start(start) => Some(agent_start(start, &facts)),
+                return match decide(facts) {
+                    Decision::Start(start) => Some(start),
                     Decision::Wait(blocker)
-                        if matches!(self, Self::AlwaysForced | Self::ForgetsClaims)
-                            && should_suggest_start_now(&facts, &blocker) =>
+                        if matches!(self, Self::AlwaysForced | Self::ForgetsClaims) =>
                     {
-                        start_now(&facts, &blocker).map(|start| agent_start(start, &facts))
+                        suggested_start_now(facts, &blocker)
                     }
                     _ => None,
                 };
             }
         };
-        may_start.then(|| agent_start(Rule::Data.start(), &facts))
+        may_start.then_some(Rule::Data.start())
     }
 
     fn weaken(self, mut marker: MarkerStatus) -> MarkerStatus {
@@ -212,6 +259,7 @@ impl StartRules {
                     }
                 }
             }
+            (Self::WithoutLogs, MarkerStatus::Present(marker)) => marker.logs.clear(),
             (Self::WithoutId, MarkerStatus::Present(marker)) => marker.ids.clear(),
             (Self::WithoutNodeIds, MarkerStatus::Present(marker)) => marker.node_ids.clear(),
             _ => {}

@@ -79,6 +79,15 @@ pub fn events(world: &DiskWorld, draw: &Draw) -> Vec<DiskEvent> {
         155..157 => vec![DiskEvent::Unmount(a)],
         157..159 => vec![DiskEvent::Mount(a)],
         159 => vec![DiskEvent::Move(a)],
+        160..162 => vec![DiskEvent::ReadMarker(a)],
+        162..165 => [
+            vec![
+                DiskEvent::Ready(a),
+                DiskEvent::Restore(a, subset.len(), false),
+            ],
+            start(a),
+        ]
+        .concat(),
         170..172 => vec![DiskEvent::Leave(a)],
         172..174 => vec![DiskEvent::Stop(a)],
         174 => subset.into_iter().map(DiskEvent::Stop).collect(),

@@ -10,7 +10,7 @@ mod recover;
 use crate::facts::name;
 use crate::rules::{StartRules, status};
 use convene_rules::cluster::ledger::VolumeRecord;
-use convene_rules::cluster::marker::{LatestData, Marker};
+use convene_rules::cluster::marker::{LatestData, Marker, MarkerStatus};
 use convene_rules::discovery::PeerStatus;
 use convene_rules::volume::PersistedState;
 use leave::ModelLeave;
@@ -98,6 +98,8 @@ pub enum DiskEvent {
     Recover(usize),
     /// A stopped server queries these peers, skipping those that have responded since it stopped.
     Discover(usize, Vec<usize>),
+    /// A stopped server reads the marker for its next decision.
+    ReadMarker(usize),
     /// A server that is down starts if the rules allow it.
     Start(usize),
     /// The next ledger update is interrupted by a kill between its marker and volume writes.
@@ -120,7 +122,9 @@ pub struct ModelDisk {
 pub struct ModelServer {
     pub disk: ModelDisk,
     /// The UID of the PVC that the server mounts.
-    claim: usize,
+    pub claim: usize,
+    /// The marker that the server has read before its next decision, which may have changed since.
+    pub earlier_marker: Option<MarkerStatus>,
     /// The agent, if it is running.
     node: Option<RaftNode>,
     /// Whether convene is running and preparing the agent's start.
@@ -310,9 +314,10 @@ impl DiskWorld {
             }
             DiskEvent::Restore(server, copy, replaces_claim) => {
                 let copies = &self.servers[*server].copies;
-                // A copy of the current disk on the same PVC is undetectable.
                 let is_detectable = |copy: &&ModelDisk| {
-                    *replaces_claim || is_stale(self.marker.as_ref(), *server, copy)
+                    *replaces_claim
+                        || is_stale(self.marker.as_ref(), *server, copy)
+                        || self.ends_before_recorded_log(*server, copy)
                 };
                 let copy = copies.get(copy % copies.len().max(1));
                 if let Some(copy) = copy.filter(is_detectable).cloned() {
@@ -378,6 +383,9 @@ impl DiskWorld {
                         .entry(*other)
                         .or_insert(status);
                 }
+            }
+            DiskEvent::ReadMarker(server) if !self.runs(*server) => {
+                self.servers[*server].earlier_marker = Some(self.marker_status());
             }
             DiskEvent::Start(server) => self.start(*server),
             _ => {}
@@ -523,7 +531,7 @@ impl DiskWorld {
         self.record_loss(number);
         let is_copy_among_originals = self.is_copy_among_originals(number);
         let (server, marker) = (&self.servers[number], self.marker_status());
-        let start = self.rules.start(
+        let outcome = self.rules.start(
             number,
             self.replicas,
             server,
@@ -535,7 +543,15 @@ impl DiskWorld {
         if has_queried_all {
             self.servers[number].discovered.clear();
         }
-        let Some(start) = start else { return };
+        self.servers[number].earlier_marker = None;
+        if outcome.must_announce {
+            self.record(number, |ledger| ledger.found_reverted());
+        }
+        let Some(start) = outcome.start else { return };
+        if outcome.accepts_loss {
+            let kept = &self.servers[number].disk.raft;
+            self.acknowledged.retain(|write, _| kept.has(*write));
+        }
         if !self.record_start(number, start) {
             return;
         }

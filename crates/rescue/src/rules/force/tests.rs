@@ -94,9 +94,8 @@ fn replaced_voter_is_declared_lost_by_its_node_id() {
 #[test]
 fn voter_is_chosen_over_the_copies_of_its_log() {
     let mut view = leaderless(3);
-    for number in 0..2 {
+    for (number, server) in view.servers.iter_mut().enumerate().take(2) {
         // With equal logs, the lowest node ID would win.
-        let server = &mut view.servers[number];
         (server.node_id, server.addresses) = (Some(format!("-{number}")), vec![ip(number + 10)]);
     }
     (0..3).for_each(|number| agent(&mut view, number).members = None);
@@ -311,4 +310,24 @@ fn without_room_for_a_log_copy_the_first_plan_shows_the_loss_of_entries() {
         rescue.next_step(),
         Ok((snapshot_from_log_copy(), Loss::Nothing))
     );
+}
+
+#[test]
+fn never_forces_a_leader_whose_data_is_older_than_a_moved_snapshot() {
+    let forces = |term: u64, index: u64, newest_snapshot| {
+        let mut view = two_disks_lost();
+        agent(&mut view, 0).last_log = Some((2, 100));
+        let meta = format!(
+            r#"{{"ID": "2-1-1", "Term": {term}, "Index": {index}, "Configuration": {{"Servers": []}}}}"#
+        );
+        let disk = disk(&mut view, 0);
+        disk.moved_snapshot = convene_consul::raft_files::MovedSnapshot::parse(meta.as_bytes());
+        disk.newest_snapshot = newest_snapshot;
+        outcome(&view).map(drop)
+    };
+    assert_eq!(forces(2, 101, None), Err(Needs::Operator));
+    assert_eq!(forces(3, 50, None), Err(Needs::Operator));
+    assert_eq!(forces(2, 100, None), Ok(()));
+    assert_eq!(forces(1, 500, None), Ok(()));
+    assert_eq!(forces(2, 101, Some((2, 101))), Ok(()));
 }

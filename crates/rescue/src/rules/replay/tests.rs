@@ -49,14 +49,15 @@ fn forces_leader_only_once_a_snapshot_covers_chunked_entries() {
                 rescue.next_step(),
                 Ok((snapshot_running_agent(), Loss::DroppedAtStart))
             );
-            disk(&mut rescue.succeeded(snapshot_running_agent()).view, 0).snapshot_index = Some(94);
+            disk(&mut rescue.succeeded(snapshot_running_agent()).view, 0).newest_snapshot =
+                Some((2, 94));
         }
         let blocker = rescue.plan().unwrap_err();
         assert_eq!(
             (blocker.needs, blocker.manual_steps),
             (Needs::Operator, vec![])
         );
-        disk(&mut rescue.view, 0).snapshot_index = Some(95);
+        disk(&mut rescue.view, 0).newest_snapshot = Some((2, 95));
         assert_eq!(rescue.outcome(), Ok(vec![force_leader(0, &[1, 2])]));
     }
 }
@@ -64,7 +65,7 @@ fn forces_leader_only_once_a_snapshot_covers_chunked_entries() {
 #[test]
 fn snapshots_a_copy_of_the_raft_log_if_the_agent_snapshot_misses_entries() {
     let mut rescue = rescue_after_save(&with_consul_1_22(two_disks_lost()), 50);
-    disk(&mut rescue.succeeded(snapshot_running_agent()).view, 0).snapshot_index = Some(89);
+    disk(&mut rescue.succeeded(snapshot_running_agent()).view, 0).newest_snapshot = Some((2, 89));
     assert_eq!(
         rescue.outcome(),
         Ok(vec![snapshot_from_log_copy(), force_leader_with_snapshot()])
@@ -74,7 +75,10 @@ fn snapshots_a_copy_of_the_raft_log_if_the_agent_snapshot_misses_entries() {
 #[test]
 fn starts_no_extra_agent_when_memory_is_short() {
     let mut view = with_consul_1_22(two_disks_lost());
-    (disk(&mut view, 0).memory, disk(&mut view, 0).snapshot_index) = (LOW_MEMORY, Some(10));
+    (
+        disk(&mut view, 0).memory,
+        disk(&mut view, 0).newest_snapshot,
+    ) = (LOW_MEMORY, Some((2, 10)));
     assert_eq!(
         outcome(&view),
         Ok(vec![
@@ -94,7 +98,7 @@ fn starts_no_extra_agent_when_memory_is_short() {
         rescue
             .failed(snapshot_running_agent(), ActionErrorKind::Other)
             .failed(snapshot_running_agent(), ActionErrorKind::Other);
-        disk(&mut rescue.view, 0).snapshot_index = Some(snapshot_index);
+        disk(&mut rescue.view, 0).newest_snapshot = Some((2, snapshot_index));
         assert_eq!(rescue.next_step().map(|(_, loss)| loss), expected);
     }
 }
@@ -116,7 +120,7 @@ fn damaged_log_may_drop_entries_but_never_blocks() {
     for (is_damaged, memory, expected) in cases {
         let mut rescue = rescue_after_save(&with_consul_1_22(two_disks_lost()), 0);
         // The agent's snapshot covers all readable entries.
-        disk(&mut rescue.view, 0).snapshot_index = Some(90);
+        disk(&mut rescue.view, 0).newest_snapshot = Some((2, 90));
         disk(&mut rescue.view, 0).memory = memory;
         rescue.history.logs.get_mut(&name(0)).unwrap().0.is_damaged = is_damaged;
         assert_eq!(rescue.next_step(), Ok(expected));

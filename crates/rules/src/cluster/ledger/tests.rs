@@ -93,6 +93,7 @@ impl Ledger<'_> {
 fn agent_start() -> AgentStart {
     AgentStart {
         archive: false,
+        is_reverted: false,
         votes: false,
         node_id: NodeIdSource::Chosen {
             new: "new".to_owned(),
@@ -439,5 +440,48 @@ fn pvc_is_released_from_a_completed_scale_down_until_its_server_starts_again() {
         // Earlier formats don't keep the PVCs current.
         object.data.as_mut().unwrap().remove("format");
         assert!(released_claims(&object).is_empty(), "{case}");
+    }
+}
+
+fn ready_at(index: u64, now_unix: u64) -> ReadyView {
+    ReadyView {
+        last_log: Some((2, index)),
+        now_unix,
+        ..ReadyView::default()
+    }
+}
+
+#[test]
+fn ready_server_records_its_log_only_when_the_position_has_changed() {
+    let mut ledger = member(&[]);
+    let mut record = |view| {
+        ledger.ready(&view);
+        ledger.marker_mut().logs[THIS_SERVER].to_string()
+    };
+    assert_eq!(record(ready_at(9, 100)), "cluster/id-0/pvc-0/2/9/100");
+    assert_eq!(record(ready_at(9, 130)), "cluster/id-0/pvc-0/2/9/100");
+    assert_eq!(record(ReadyView::default()), "cluster/id-0/pvc-0/2/9/100");
+    assert_eq!(record(ready_at(10, 160)), "cluster/id-0/pvc-0/2/10/160");
+}
+
+#[test]
+fn every_start_deletes_the_position_and_only_reverted_data_stays_marked_until_it_is_ready() {
+    for (start, is_reverted, stays_marked) in [
+        (agent_start(), false, false),
+        (agent_start(), true, true),
+        (archiving_start(), true, false),
+    ] {
+        let mut ledger = member(&[]);
+        ledger.ready(&ready_at(9, 100));
+        ledger.found_reverted();
+        ledger.start(&AgentStart {
+            is_reverted,
+            ..start
+        });
+        let marker = ledger.marker_mut();
+        assert!(marker.logs.is_empty());
+        assert_eq!(marker.reverted.contains(THIS_SERVER), stays_marked);
+        ledger.ready(&ReadyView::default());
+        assert!(ledger.marker_mut().reverted.is_empty());
     }
 }

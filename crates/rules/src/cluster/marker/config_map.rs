@@ -1,8 +1,10 @@
 //! Serializes the cluster marker to and from its ConfigMap.
 
-use super::{ClaimId, LatestData, Marker};
+use super::{ClaimId, LatestData, Marker, RecordedLog};
 use crate::formats::{self, OUTDATED_IDS};
-use convene_kubernetes::ownership::marker_key::{ADDRESSES, CLAIMS, FORMED, ID, LEAVING, NODE_IDS};
+use convene_kubernetes::ownership::marker_key::{
+    ADDRESSES, CLAIMS, FORMED, ID, LEAVING, LOGS, NODE_IDS, REVERTED,
+};
 use k8s_openapi::api::core::v1::ConfigMap;
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
@@ -47,6 +49,41 @@ impl FromStr for LatestData {
     }
 }
 
+impl Display for RecordedLog {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            cluster_id,
+            node_id,
+            claim_uid,
+            position: (term, index),
+            recorded_unix,
+        } = self;
+        write!(
+            f,
+            "{cluster_id}/{node_id}/{claim_uid}/{term}/{index}/{recorded_unix}"
+        )
+    }
+}
+
+impl FromStr for RecordedLog {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        let fields: Vec<&str> = text.split('/').collect();
+        let [cluster_id, node_id, claim_uid, term, index, recorded_unix] = fields[..] else {
+            return Err(());
+        };
+        let number = |text: &str| text.parse().map_err(drop);
+        Ok(Self {
+            cluster_id: cluster_id.to_owned(),
+            node_id: node_id.to_owned(),
+            claim_uid: claim_uid.to_owned(),
+            position: (number(term)?, number(index)?),
+            recorded_unix: number(recorded_unix)?,
+        })
+    }
+}
+
 impl From<&Marker> for ConfigMap {
     fn from(marker: &Marker) -> Self {
         let mut object = (*marker.object).clone();
@@ -61,6 +98,16 @@ impl From<&Marker> for ConfigMap {
             (LEAVING, format_pairs(&marker.leaving)),
         ] {
             data.insert(key.to_owned(), value);
+        }
+        for (key, value) in [
+            (LOGS, format_pairs(&marker.logs)),
+            (REVERTED, Vec::from_iter(marker.reverted.clone()).join(" ")),
+        ] {
+            if value.is_empty() {
+                data.remove(key);
+            } else {
+                data.insert(key.to_owned(), value);
+            }
         }
         object.metadata.owner_references = Some(marker.owners.clone());
         object
@@ -81,6 +128,8 @@ impl From<ConfigMap> for Marker {
             addresses: parse_pairs(text(ADDRESSES)),
             outdated_ids: words(OUTDATED_IDS),
             leaving: parse_pairs(text(LEAVING)),
+            logs: parse_pairs(text(LOGS)),
+            reverted: words(REVERTED),
             owners: object.metadata.owner_references.clone().unwrap_or_default(),
             object: Box::new(object),
         }

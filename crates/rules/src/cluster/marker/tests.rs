@@ -40,6 +40,12 @@ fn full_marker() -> Marker {
     marker.record_loss("consul-server-2");
     marker.addresses = [("consul-server-0".to_owned(), at(0).ip())].into();
     marker.leaving = [("consul-server-0".to_owned(), "id-0".to_owned())].into();
+    marker.logs = [(
+        "consul-server-0".to_owned(),
+        "cluster/id-0/pvc-0/2/9/1800000000".parse().unwrap(),
+    )]
+    .into();
+    marker.reverted = ["consul-server-1".to_owned()].into();
     marker
 }
 

@@ -61,7 +61,7 @@ impl AdvertisedAddress {
         self.new
     }
 
-    /// Records the advertised address from `convene/state.json`. `None` keeps the last known one.
+    /// Records the address that the agent was started with. `None` keeps the last known one.
     pub fn record_current(&mut self, address: Option<IpAddr>) {
         self.current = address.or(self.current);
     }

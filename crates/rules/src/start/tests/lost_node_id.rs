@@ -181,6 +181,7 @@ fn started_without_id(recorded: &str) -> Ledger<'static> {
 fn host_based_start(lost_node_id: Option<&str>) -> AgentStart {
     AgentStart {
         archive: false,
+        is_reverted: false,
         votes: false,
         node_id: NodeIdSource::HostBased,
         lost_node_id: lost_node_id.map(str::to_owned),

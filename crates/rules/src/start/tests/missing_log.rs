@@ -141,7 +141,9 @@ fn leftovers_prevent_only_a_bootstrap() {
         ("during an API outage", unreadable_marker, WAITS),
         ("once the data is discarded", |it| (it.leftovers, it.marker) = (None, unformed_marker()), Ok((Rule::Bootstrap, Some(3)))),
         ("the others have a leader", |it| it.peers = two_peers_listing(&[0, 1]), Ok((Rule::Join, None))),
-        ("the server only joins", |it| (it.expect, it.marker) = (Expect::ToJoin, MarkerStatus::Unused), Ok((Rule::Bootstrap, None))),
+        ("the first Pod is missing", |it| (it.first_pod, it.marker) = (Some("consul-server-0"), MarkerStatus::Unused), WAITS),
+        ("the server only joins", |it| (it.expect, it.marker) = (Expect::ToJoin, MarkerStatus::Unused), WAITS),
+        ("it joins a target that only Consul can resolve", |it| (it.expect, it.marker, it.has_unresolved_joins) = (Expect::ToJoin, MarkerStatus::Unused, true), Ok((Rule::Bootstrap, None))),
     ];
     for (case, change, expected) in cases {
         assert_eq!(outcome(one_of_three(), *change), *expected, "{case}");
@@ -169,7 +171,7 @@ fn start_now_keeps_the_leftovers_unless_they_are_stale_or_a_cluster_runs() {
             let start = start_now(facts, &blocker);
             (
                 start.map(|start| kept_leftovers(facts, start).is_some()),
-                should_suggest_start_now(facts, &blocker),
+                suggested_start_now(facts, &blocker).is_some(),
             )
         });
         assert_eq!(actual, (*are_kept, *is_suggested), "{case}");

@@ -1,7 +1,7 @@
 //! The wait of a server whose volume has the data of another cluster.
 
 use super::*;
-use crate::start::commit::abandons_node_id;
+use crate::start::commit::{abandons_node_id, keeps_agent_state};
 use crate::start::other_cluster::{finding, needs_stored_peers};
 
 fn stored_peer(id: &str, number: u8) -> RaftPeer {
@@ -153,4 +153,69 @@ fn emptied_volume_gives_up_a_node_id_that_was_used_in_a_cluster() {
         let abandons = scenario.with_facts(|facts| abandons_node_id(rule.start(), facts));
         assert_eq!(abandons, expected, "{case}");
     }
+}
+
+#[test]
+fn server_skips_slow_peers_only_if_the_marker_has_confirmed_its_data() {
+    for (marker, expected) in [
+        (marker_with_id("old-2"), true),
+        (formed_marker(), false),
+        (MarkerStatus::Unused, false),
+    ] {
+        let scenario = StartScenario {
+            marker,
+            ..without_leader()
+        };
+        let actual =
+            scenario.with_facts(|it| (resumes_with_data(it), starts_regardless_of_peers(it)));
+        assert_eq!(actual, (true, expected));
+    }
+}
+
+#[test]
+fn volume_that_was_unused_for_a_week_waits_a_minute_for_a_stalled_peer() {
+    const WEEK: u64 = 7 * 24 * 3600;
+    type Change = fn(&mut StartScenario);
+    #[rustfmt::skip]
+    let cases: [(&str, Change, bool); 9] = [
+        ("the peer accepts connections", |_| (), true),
+        ("its agent is just starting", |it| it.peers[0].status = PeerStatus::MissedGreeting, true),
+        ("the minute has passed", |it| it.waited = 60, false),
+        ("the volume is younger", |it| it.last_run_unix = Some(NOW_UNIX - WEEK), false),
+        ("its age is unknown", |it| it.last_run_unix = None, false),
+        ("the peer is unreachable", |it| it.peers[0].status = PeerStatus::Unknown(String::new()), false),
+        ("the peer is only a Raft address", |it| it.peers[0].is_discovered = false, false),
+        ("the marker records the node ID", |it| it.marker = marker_with_id("old-2"), false),
+        ("peers.json", |it| it.has_peers_json = true, false),
+    ];
+    for (case, change, expected) in cases {
+        let mut scenario = StartScenario {
+            last_run_unix: Some(NOW_UNIX - WEEK - 1),
+            peers: vec![peer(0, PeerStatus::Stalled(String::new()))],
+            waited: 59,
+            ..without_leader()
+        };
+        change(&mut scenario);
+        let waits =
+            matches!(scenario.decide(), Decision::Wait(it) if it.reason == Reason::PeerUnknown);
+        assert_eq!(waits, expected, "{case}");
+    }
+}
+
+#[test]
+fn only_a_member_whose_raft_directory_was_moved_keeps_its_keyring() {
+    let emptied = || StartScenario {
+        has_data: false,
+        ..leftover()
+    };
+    let keeps = |scenario: StartScenario, archive| {
+        let start = StartPlan {
+            archive,
+            ..Rule::Join.start()
+        };
+        scenario.with_facts(|facts| keeps_agent_state(start, facts))
+    };
+    assert!(keeps(emptied(), false));
+    assert!(!keeps(emptied(), true));
+    assert!(!keeps(recorded(emptied()), false));
 }

@@ -32,13 +32,14 @@ fn server_waits_until_enough_servers_are_empty_or_there_is_a_cluster() {
 fn server_keeps_its_timeouts_if_waiting_is_needless_or_could_deadlock() {
     type Change = fn(&mut StartScenario);
     #[rustfmt::skip]
-    let cases: [(&str, Change, u32); 8] = [
+    let cases: [(&str, Change, u32); 9] = [
         ("two servers form the cluster", |it| it.expect = Expect::Servers(2), 2),
         ("the third is in another StatefulSet", |it| it.replicas = Some(2), 3),
         ("a Pod IP", |it| it.has_own_service = false, 3),
         ("a marker", |it| it.marker = unformed_marker(), 3),
         ("unknown replicas", |it| it.replicas = None, 3),
         ("unread config", |it| it.may_lack_config = true, 3),
+        ("only Consul can resolve a join target", |it| it.has_unresolved_joins = true, 3),
         ("OrderedReady", |it| it.creates_pods_in_order = true, 3),
         ("a TLS failure", |it| it.peers[1].status = PeerStatus::TlsFailed(String::new()), 3),
     ];

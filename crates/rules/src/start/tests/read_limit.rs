@@ -48,10 +48,10 @@ fn only_a_server_that_forms_a_new_cluster_with_empty_peers_has_no_log_to_apply()
                 .zip(statuses.clone())
                 .map(|(n, it)| peer(n, it))
                 .collect(),
+            has_unresolved_joins,
             ..StartScenario::default()
         };
-        let actual =
-            scenario.with_facts(|facts| may_have_log_to_apply(facts, start, has_unresolved_joins));
+        let actual = scenario.with_facts(|facts| may_have_log_to_apply(facts, start));
         assert_eq!(actual, expected, "{start:?} {statuses:?}");
     }
 }

@@ -78,8 +78,8 @@ fn with_a_marker_a_voter_at_a_new_address_is_found_by_its_name() {
 fn with_a_marker_no_other_data_may_be_able_to_return() {
     one_of_two(marker(&[0], &[2])).starts(Rule::Vote, None);
     // This server's PVC still exists, or is unknown.
-    one_of_two(marker(&[0, 2], &[])).waits(Reason::NoLeader);
-    one_of_two(marker(&[0], &[])).waits(Reason::NoLeader);
+    one_of_two(marker(&[0, 2], &[])).waits(Reason::QuorumLost);
+    one_of_two(marker(&[0], &[])).waits(Reason::QuorumLost);
     // Server 3 was added while server 0 was down.
     let mut with_server_3 = marker(&[0, 3], &[2]);
     one_of_two(with_server_3.clone()).waits(Reason::NoLeader);
@@ -95,16 +95,16 @@ fn with_a_marker_no_other_data_may_be_able_to_return() {
         )
     };
     two_of_four(marker(&[0, 1], &[2, 3])).starts(Rule::Vote, None);
-    two_of_four(marker(&[0, 1, 3], &[2])).waits(Reason::NoLeader);
+    two_of_four(marker(&[0, 1, 3], &[2])).waits(Reason::QuorumLost);
     // Server 3 belongs to another StatefulSet.
-    two_of_four(marker(&[0, 1], &[2])).waits(Reason::NoLeader);
+    two_of_four(marker(&[0, 1], &[2])).waits(Reason::QuorumLost);
 }
 
 #[test]
 fn server_that_started_empty_to_vote_is_no_survivor_until_it_is_ready() {
     let mut marker = marker(&[0], &[2]);
     marker.record_vote("consul-server-0", Some(&claim(0)));
-    one_of_two(marker).waits(Reason::NoLeader);
+    one_of_two(marker).waits(Reason::QuorumLost);
 }
 
 /// Server 0 lists server 1 as a non-voter, but may have missed its promotion.
@@ -124,12 +124,8 @@ fn non_voter_must_respond_without_newer_data() {
         |last_log| with_view(in_cluster(1, None, &[0, 1, 2]), |it| it.last_log = last_log);
     with_server_1(with_log(Some((1, 8)))).starts(Rule::Vote, None);
     with_server_1(with_log(Some((1, 9)))).starts(Rule::Vote, None);
-    for server_1 in [
-        with_log(Some((1, 10))),
-        with_log(None),
-        peer(1, PeerStatus::Empty),
-        podless_peer(1),
-    ] {
+    with_server_1(with_log(Some((1, 10)))).waits(Reason::QuorumLost);
+    for server_1 in [with_log(None), peer(1, PeerStatus::Empty), podless_peer(1)] {
         with_server_1(server_1).waits(Reason::NoLeader);
     }
 }
@@ -138,7 +134,7 @@ fn non_voter_must_respond_without_newer_data() {
 fn forced_start_is_suggested_to_a_quorum_of_empty_voters_and_reported() {
     two_of_three().with_facts(|facts| {
         let blocker = decide(facts).blocker();
-        assert!(should_suggest_start_now(facts, &blocker));
+        assert!(suggested_start_now(facts, &blocker).is_some());
         assert!(supplies_forced_vote(
             facts,
             start_now(facts, &blocker).unwrap()
@@ -161,4 +157,26 @@ fn forced_start_is_suggested_to_a_quorum_of_empty_voters_and_reported() {
         ..two_of_three()
     };
     assert!(!is_reported(Rule::StartNow, with_data));
+}
+
+#[test]
+fn operator_is_needed_only_once_the_voters_that_respond_as_empty_are_a_quorum() {
+    let listed = [0, 1, 2, 3, 4];
+    let with_server_3 = |status| {
+        let peers = vec![
+            in_cluster(0, None, &listed),
+            peer(1, PeerStatus::Empty),
+            peer(3, status),
+            podless_peer(4),
+        ];
+        scenario(marker(&[0, 3, 4], &[1, 2]), peers)
+            .decide()
+            .blocker()
+            .reason
+    };
+    assert_eq!(with_server_3(PeerStatus::Empty), Reason::QuorumLost);
+    for status in [PeerStatus::Starting, PeerStatus::Unknown(String::new())] {
+        assert_eq!(with_server_3(status), Reason::NoLeader);
+    }
+    assert!(Reason::QuorumLost.needs_operator() && !Reason::NoLeader.needs_operator());
 }

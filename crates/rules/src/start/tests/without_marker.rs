@@ -76,7 +76,7 @@ fn server_at_its_old_address_votes_only_if_no_other_voter_may_have_data() {
         marker: formed_marker(),
         ..with_server_1(PeerStatus::Empty)
     }
-    .waits(Reason::NoLeader);
+    .waits(Reason::QuorumLost);
 }
 
 /// One of four Raft peers may be a non-voter, and two empty voters are then a quorum.
@@ -171,7 +171,7 @@ fn two_empty_servers_vote_only_if_both_survivors_have_the_same_log() {
         ])
     };
     with_server_1_view(|_| ()).starts(Rule::Vote, None);
-    with_server_1_view(|view| view.last_log = Some((1, 8))).waits(Reason::NoLeader);
+    with_server_1_view(|view| view.last_log = Some((1, 8))).waits(Reason::QuorumLost);
     with_server_1_view(|view| view.last_log = None).waits(Reason::NoLeader);
     let mut neither_log_is_known = with_server_1_view(|view| view.last_log = None);
     neither_log_is_known.peers[0] = with_view(peer_with_names(0, None, &listed), |view| {
@@ -208,7 +208,7 @@ fn removed_server_is_ignored_if_aware_of_its_removal() {
         peer_with_names(0, None, &[2]),
         peer_with_names(1, None, &[2]),
     ])
-    .waits(Reason::NoLeader);
+    .waits(Reason::QuorumLost);
 }
 
 /// A marker that records no cluster may have been deleted.

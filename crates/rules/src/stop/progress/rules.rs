@@ -91,16 +91,41 @@ impl ShutdownProgress {
         }
     }
 
+    /// Whether a scaled-down server may still need this server's vote to leave, and there is time to
+    /// wait for that. One `kubectl apply` can both scale down and start a rollout.
+    fn awaits_scale_down(&self) -> bool {
+        let history = &self.history;
+        history.scaled_down.as_ref().is_none_or(|it| !it.is_empty())
+            && self.since(history.scaled_down_known_at) < KUBERNETES_TIMEOUT
+            && self.now < self.scale_down_deadline()
+    }
+
+    /// A server that must not leave anyway needs no time for that, so it waits longer.
+    fn scale_down_deadline(&self) -> Duration {
+        if self.params.mode == ShutdownMode::Leave && self.is_only_remaining_voter() {
+            return self.params.grace_period.saturating_sub(STOP_RESERVE);
+        }
+        self.lock_deadline().min(self.params.grace_period / 2)
+    }
+
+    /// Whether a scale-down removes all other voters, so that no vote would remain after a leave.
+    fn is_only_remaining_voter(&self) -> bool {
+        let cluster = &self.observed.cluster;
+        let others = &cluster.voters() - &cluster.own_addresses;
+        let scaled_down = self.history.scaled_down.as_ref();
+        !others.is_empty() && scaled_down.is_some_and(|it| others.is_subset(it))
+    }
+
     /// If a scaled-down server that is not running may be what `step` waits for, returns when that
     /// wait ends. Until then, this server may try to remove such servers. `None` for any other
     /// step, and without a leader, which a removal needs.
     pub fn cleanup_deadline(&self, step: ShutdownStep) -> Option<Duration> {
         self.observed.cluster.leader_status.leader()?;
         match (step, self.params.mode) {
-            (ShutdownStep::Wait(WaitReason::OtherLeave), ShutdownMode::Restart)
-                if self.observed.pending_leave == PendingLeave::InProgress =>
+            (ShutdownStep::Wait(WaitReason::OtherLeave), _)
+                if (self.observed.scaled_down.as_ref()).is_some_and(|it| !it.is_empty()) =>
             {
-                Some(self.lock_deadline().min(self.params.grace_period / 2))
+                Some(self.scale_down_deadline())
             }
             (ShutdownStep::Wait(WaitReason::Quorum), ShutdownMode::Leave)
                 if self.params.is_expected_back && !self.must_leave_now() =>
@@ -180,11 +205,7 @@ fn before_restart_lock(progress: &ShutdownProgress) -> ShutdownStep {
         }
         return keep_vote(KeepVoteReason::AddressesChanged);
     }
-    // Let a scaled-down server leave first: one `kubectl apply` can both scale down and start a
-    // rollout.
-    let may_have_pending_leave = observed.pending_leave != PendingLeave::Absent
-        && progress.since(progress.history.pending_leave_known_at) < KUBERNETES_TIMEOUT;
-    if may_have_pending_leave && progress.now < params.grace_period / 2 {
+    if progress.awaits_scale_down() {
         return ShutdownStep::Wait(WaitReason::OtherLeave);
     }
     ShutdownStep::TakeLock
@@ -217,13 +238,7 @@ fn leave(progress: &ShutdownProgress) -> ShutdownStep {
     } = progress;
     match &observed.cluster.peers {
         None if progress.may_wait() => return ShutdownStep::Wait(WaitReason::RaftPeers),
-        // Servers that have left but still run need this server to replicate their removal.
-        Some(peers) if peers.len() < 2 => {
-            if !observed.cluster.others.is_empty() && may_wait_for_other_leaves(progress) {
-                return ShutdownStep::WaitForOthersToLeave;
-            }
-            return keep_vote(KeepVoteReason::LastServer);
-        }
+        Some(peers) if peers.len() < 2 => return step_as_last_server(progress, peers),
         _ => {}
     }
     if progress.is_waiting_futile() {
@@ -237,6 +252,14 @@ fn leave(progress: &ShutdownProgress) -> ShutdownStep {
     }
     if progress.is_draining() {
         return ShutdownStep::Wait(WaitReason::ServiceDrain);
+    }
+    if params.is_expected_back && !lock.is_requested() && !observed.is_uninstalled {
+        if progress.awaits_scale_down() {
+            return ShutdownStep::Wait(WaitReason::OtherLeave);
+        }
+        if progress.is_only_remaining_voter() {
+            return keep_vote(KeepVoteReason::LastServer);
+        }
     }
     let all_will_return = params.is_expected_back && observed.siblings == Siblings::AllTerminating;
     if all_will_return && !lock.is_requested() {
@@ -267,6 +290,25 @@ fn leave(progress: &ShutdownProgress) -> ShutdownStep {
         return ShutdownStep::WaitForOthersToLeave;
     }
     ShutdownStep::Finish(Verdict::Leave)
+}
+
+/// The next step of a server that cannot leave, because no other Raft peer remains.
+fn step_as_last_server(progress: &ShutdownProgress, peers: &ServerAddrs) -> ShutdownStep {
+    let observed = &progress.observed;
+    // A server that has left for its restart can only get its vote back from this one.
+    let has_only_vote = !peers.is_disjoint(&observed.cluster.own_addresses);
+    if progress.params.is_scaled_down
+        && has_only_vote
+        && observed.siblings != Siblings::AllTerminating
+        && progress.may_wait()
+    {
+        return ShutdownStep::Wait(WaitReason::RemainingServer);
+    }
+    // Servers that have left but still run need this server to replicate their removal.
+    if !observed.cluster.others.is_empty() && may_wait_for_other_leaves(progress) {
+        return ShutdownStep::WaitForOthersToLeave;
+    }
+    keep_vote(KeepVoteReason::LastServer)
 }
 
 /// Distinguishes a shutdown of all servers from a scale-down without reading the StatefulSet.

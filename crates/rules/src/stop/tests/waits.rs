@@ -55,7 +55,7 @@ fn each_wait_has_its_reason() {
     let cases: [(_, &[_], &[_]); 11] = [
         (restart(), &[], &[]),
         (restart(), &[ONE_IS_DOWN], &[Quorum]),
-        (restart(), &[PENDING_LEAVE], &[OtherLeave]),
+        (restart(), &[ONE_SCALED_DOWN], &[OtherLeave]),
         (restart(), &[IS_LEADER, restores], &[Restore]),
         (leave_in_pod(), &[FROZEN], &[RaftPeers]),
         (leave_in_pod(), &[ONE_IS_DOWN], &[ServiceDrain, Quorum]),
@@ -136,14 +136,15 @@ fn dead_peers_are_removed_only_during_a_wait_that_they_can_cause() {
         grace_period: Duration::from_secs(8),
         ..restart()
     };
-    let cases: [(_, &[_], _); 8] = [
-        (restart(), &[PENDING_LEAVE], Some(20)),
-        (short_restart, &[PENDING_LEAVE], Some(3)),
+    let cases: [(_, &[_], _); 10] = [
+        (restart(), &[ONE_SCALED_DOWN], Some(20)),
+        (short_restart, &[ONE_SCALED_DOWN], Some(3)),
+        (leave_in_pod(), &[ONE_SCALED_DOWN], Some(15)),
+        (leave_in_pod(), &[scale_down::BOTH_SCALED_DOWN], Some(25)),
         (leave_in_pod(), &[ONE_IS_DOWN], Some(15)),
-        // The Kubernetes API does not respond.
-        (restart(), &[], None),
-        (restart(), &[PENDING_LEAVE, NO_LEADER], None),
-        (restart(), &[NO_PENDING_LEAVE, ONE_IS_DOWN], None),
+        (restart(), &[SCALE_DOWN_UNKNOWN], None),
+        (restart(), &[ONE_SCALED_DOWN, NO_LEADER], None),
+        (restart(), &[ONE_IS_DOWN], None),
         (leave_in_pod(), &[], None),
         (leave_in_pod(), &[IS_FIRST_ORDINAL, PENDING_LEAVE], None),
     ];

@@ -49,6 +49,26 @@ impl RaftCluster for PodWorld {
 }
 
 impl PodWorld {
+    /// Forms a cluster once enough empty agents run with the same `bootstrap_expect`, and no other
+    /// running agent has data.
+    pub fn bootstrap(&mut self, expect: usize) {
+        let running = self.pods.iter_mut().filter(|pod| pod.agent().is_some());
+        let mut running = Vec::from_iter(running);
+        let is_waiting =
+            |pod: &&mut Pod| pod.raft.is_empty() && pod.bootstrap_expect == Some(expect);
+        if running.len() >= expect && running.iter().all(is_waiting) {
+            let peer = |pod: &&mut Pod| ConfigPeer {
+                id: pod.id.unwrap(),
+                address: pod.address,
+                votes: true,
+            };
+            let peers = Vec::from_iter(running.iter().map(peer));
+            running
+                .iter_mut()
+                .for_each(|pod| pod.raft.bootstrap(peers.clone()));
+        }
+    }
+
     /// Holds an election. As with Raft's pre-vote, one that would fail has no effect.
     pub fn hold_election(&mut self, candidate: usize, reached: &[usize]) {
         let Some(supporters) = self.pre_vote(candidate, reached) else {
@@ -92,7 +112,7 @@ impl PodWorld {
                 && pod.raft.log == raft.log
                 && pod.id.is_some_and(|id| raft.has_voter(id))
             {
-                pod.is_lost = pod.has_left;
+                (pod.is_lost, pod.was_in_cluster) = (pod.has_left, true);
             }
         }
     }

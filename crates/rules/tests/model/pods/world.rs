@@ -4,9 +4,6 @@ use convene_rules::stop::progress::ShutdownProgress;
 use raft::{ConfigPeer, Raft, RaftCluster, RaftNode};
 use std::collections::BTreeSet;
 
-/// Seconds from a Pod's deletion until Kubernetes kills it.
-pub const GRACE_PERIOD: u64 = 30;
-
 /// The logic that starts and stops servers. All variants after the first three are deliberately
 /// weakened versions of convene.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -25,6 +22,18 @@ pub enum PodRules {
     WaitsForAll,
     /// The server with the lowest ordinal leaves like any other.
     AlwaysLeaves,
+    /// A volume is never compared with the running cluster.
+    SkipsComparison,
+    /// A server with data never waits for a slow peer.
+    IgnoresSlowPeers,
+    /// A volume's age is not considered.
+    IgnoresAge,
+    /// A volume keeps its node ID when its Raft data is moved aside.
+    KeepsNodeId,
+    /// Empty servers bootstrap without the first Pod's report.
+    IgnoresFirstPod,
+    /// Neither side of a scale-down waits for the other.
+    IgnoresScaleDown,
     /// Every server gets the restart lock immediately.
     ChartWithoutLock,
     /// A server counts as healthy if it reports a leader, regardless of its last log index.
@@ -54,11 +63,20 @@ pub enum PodEvent {
     Kill(usize),
     /// A server is killed, and loses its disk.
     Wipe(usize),
+    /// A server is killed, and loses its Raft data, but not its node ID.
+    MoveRaftAside(usize),
+    /// These servers are killed, and get the volumes of an earlier cluster with a higher term, which
+    /// have been unused for more than a week.
+    EarlierVolumes(Vec<usize>),
+    /// The StatefulSet gets this replica count. No Pod is deleted or created by this event.
+    Scale(usize),
+    /// A server takes more than a second to respond to a starting peer.
+    Slow(usize),
     /// A server is suspended: it accepts connections but does not respond.
     Pause(usize),
     /// A follower stops persisting entries but still reports its leader.
     Stall(usize),
-    /// Ends a pause or a stall.
+    /// Ends a pause, a stall or slowness.
     Resume(usize),
     /// The Pods of these servers are deleted simultaneously.
     Delete(Vec<usize>),
@@ -99,6 +117,19 @@ pub struct Pod {
     /// The node ID on the disk. `None` until an agent has run with this disk.
     pub id: Option<usize>,
     pub raft: Raft,
+    /// Whether an agent has created a Raft log on the disk.
+    pub has_log: bool,
+    /// Whether the state file records that the server has been in a cluster.
+    pub was_in_cluster: bool,
+    /// Whether no agent has run on the disk for more than a week.
+    pub is_old: bool,
+    pub other_cluster_record: Option<String>,
+    /// The address in Serf's snapshot.
+    pub gossip_address: Option<usize>,
+    pub bootstrap_expect: Option<usize>,
+    /// What convene concluded at the last start.
+    pub joins_as_non_voter: bool,
+    pub is_slow: bool,
     pub phase: PodPhase,
     pub stop: Option<PodShutdown>,
     pub is_paused: bool,
@@ -113,6 +144,13 @@ pub struct Pod {
 pub struct PodWorld {
     pub rules: PodRules,
     pub has_acls: bool,
+    /// Whether the servers can read their StatefulSet and take the restart lock.
+    pub has_role: bool,
+    /// Seconds from a Pod's deletion until Kubernetes kills it.
+    pub grace_period: u64,
+    pub replicas: usize,
+    /// The `bootstrap_expect`, if it is not the replica count.
+    pub expect: Option<usize>,
     pub pods: Vec<Pod>,
     pub now: u64,
     /// The server that owns or owned each node ID.
@@ -124,8 +162,8 @@ pub struct PodWorld {
     pub acknowledged: BTreeSet<usize>,
     /// The acknowledged writes that a later leader was missing.
     pub lost: BTreeSet<usize>,
-    /// Whether an empty server found no cluster and started at an address that Raft lists.
-    pub has_bootstrapped_at_listed_address: bool,
+    /// Whether an empty server has started in one of the cases that `docs/limits.md` lists.
+    pub has_reached_known_limit: bool,
     /// The server that last took the restart lock.
     pub lock: Option<usize>,
     /// Whether a restart that the rules allowed broke quorum.
@@ -160,6 +198,14 @@ impl PodWorld {
             address: id,
             id: Some(id),
             raft: raft.clone(),
+            has_log: true,
+            was_in_cluster: true,
+            is_old: false,
+            other_cluster_record: None,
+            gossip_address: Some(id),
+            bootstrap_expect: None,
+            joins_as_non_voter: false,
+            is_slow: false,
             phase: PodPhase::Running(RaftNode::new(id)),
             stop: None,
             is_paused: false,
@@ -170,6 +216,10 @@ impl PodWorld {
         let mut world = Self {
             rules,
             has_acls,
+            has_role: rules.is_chart(),
+            grace_period: 30,
+            replicas: size,
+            expect: None,
             pods: (0..size).map(pod).collect(),
             now: 0,
             owners: (0..size).collect(),
@@ -177,12 +227,21 @@ impl PodWorld {
             writes: 0,
             acknowledged: BTreeSet::new(),
             lost: BTreeSet::new(),
-            has_bootstrapped_at_listed_address: false,
+            has_reached_known_limit: false,
             lock: None,
             has_restart_broken_quorum: false,
         };
         world.hold_election(0, &world.all());
         world
+    }
+
+    /// Like [`Self::formed`], with a Role and the chart's grace period.
+    pub fn with_role(size: usize, rules: PodRules) -> Self {
+        Self {
+            has_role: true,
+            grace_period: 120,
+            ..Self::formed(size, rules, false)
+        }
     }
 
     pub fn new_address(&self) -> usize {
@@ -205,16 +264,16 @@ impl PodWorld {
             PodEvent::Autopilot(reached) => self.autopilot(reached),
             PodEvent::Pass(seconds) => self.pass(*seconds),
             PodEvent::Kill(server) => self.kill(*server),
-            PodEvent::Wipe(server) => {
-                self.kill(*server);
-                let pod = &mut self.pods[*server];
-                (pod.id, pod.raft, pod.is_lost) = (None, Raft::default(), true);
-            }
+            PodEvent::Wipe(server) => self.wipe(*server),
+            PodEvent::MoveRaftAside(server) => self.move_raft_aside(*server),
+            PodEvent::EarlierVolumes(servers) => self.mount_earlier_volumes(servers),
+            PodEvent::Scale(replicas) => self.replicas = *replicas,
+            PodEvent::Slow(server) => self.pods[*server].is_slow = true,
             PodEvent::Pause(server) => self.pods[*server].is_paused = self.pods[*server].exists(),
             PodEvent::Stall(server) => self.pods[*server].is_stalled = true,
             PodEvent::Resume(server) => {
                 let pod = &mut self.pods[*server];
-                (pod.is_paused, pod.is_stalled) = (false, false);
+                (pod.is_paused, pod.is_stalled, pod.is_slow) = (false, false, false);
             }
             PodEvent::Delete(servers) => servers.iter().for_each(|server| self.begin_stop(*server)),
             PodEvent::Return(server, address) => {
@@ -223,6 +282,42 @@ impl PodWorld {
                 self.pods[*server].phase = PodPhase::Preparing(self.now);
                 self.prepare(*server);
             }
+        }
+    }
+
+    fn move_raft_aside(&mut self, server: usize) {
+        self.kill(server);
+        let pod = &mut self.pods[server];
+        (pod.raft, pod.has_log, pod.is_lost) = (Raft::default(), false, true);
+        // No rule can save a write that is on no disk.
+        let pods = &self.pods;
+        (self.acknowledged).retain(|write| pods.iter().any(|pod| pod.raft.has(*write)));
+    }
+
+    fn wipe(&mut self, server: usize) {
+        self.move_raft_aside(server);
+        let pod = &mut self.pods[server];
+        (pod.id, pod.gossip_address, pod.other_cluster_record) = (None, None, None);
+        (pod.was_in_cluster, pod.is_old) = (false, false);
+    }
+
+    fn mount_earlier_volumes(&mut self, servers: &[usize]) {
+        let (first_id, first_address) = (self.owners.len(), self.addresses + 100);
+        self.owners.extend(self.all());
+        let peer = |at: usize| ConfigPeer {
+            id: first_id + at,
+            address: first_address + at,
+            votes: true,
+        };
+        let mut raft = Raft::default();
+        raft.bootstrap(self.all().into_iter().map(peer));
+        let terms = self.pods.iter().map(|pod| pod.raft.term());
+        raft.continue_in_term(terms.max().unwrap() + 5);
+        for &server in servers {
+            self.wipe(server);
+            let pod = &mut self.pods[server];
+            (pod.id, pod.raft) = (Some(peer(server).id), raft.clone());
+            (pod.has_log, pod.was_in_cluster, pod.is_old) = (true, true, true);
         }
     }
 
@@ -268,7 +363,7 @@ impl PodWorld {
     fn settle(&mut self, absent: Option<usize>) {
         self.finish_shutdowns();
         absent.into_iter().for_each(|server| self.kill(server));
-        for server in self.all().into_iter().filter(|at| Some(*at) != absent) {
+        for server in (0..self.replicas).filter(|at| Some(*at) != absent) {
             self.pods[server].is_paused = false;
             if !self.pods[server].exists() {
                 self.apply(&PodEvent::Return(server, self.new_address()));
@@ -296,8 +391,10 @@ impl PodWorld {
         let is_back = |pod: &Pod| !pod.is_lost && pod.is_responsive();
         let has_all = |pod: &Pod| self.acknowledged.iter().all(|write| pod.raft.has(*write));
         self.leader()
-            .is_some_and(|leader| self.raft(leader).voters().count() == self.pods.len())
-            && self.pods.iter().all(|pod| is_back(pod) && has_all(pod))
+            .is_some_and(|leader| self.raft(leader).voters().count() == self.replicas)
+            && self.pods[..self.replicas]
+                .iter()
+                .all(|pod| is_back(pod) && has_all(pod))
     }
 
     /// Whether a write was acknowledged, was never missing from a leader, and is still on a disk.

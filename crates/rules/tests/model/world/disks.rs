@@ -2,6 +2,7 @@
 
 use super::records::{is_stale, owner};
 use super::{Backup, DiskWorld, ModelDisk, ModelServer};
+use crate::facts::name;
 use convene_rules::cluster::ledger::VolumeRecord;
 use raft::RaftCluster;
 use std::collections::BTreeSet;
@@ -58,6 +59,19 @@ impl DiskWorld {
     /// disk is indistinguishable from a new one.
     pub(super) fn has_recorded_claim(&self, server: usize) -> bool {
         self.servers[server].disk.is_on(self.servers[server].claim)
+    }
+
+    /// Whether the marker reveals that `copy` is an older copy of the server's current disk.
+    pub(super) fn ends_before_recorded_log(&self, server: usize, copy: &ModelDisk) -> bool {
+        let log = self
+            .marker
+            .as_ref()
+            .and_then(|it| it.logs.get(&name(server)));
+        log.is_some_and(|log| {
+            log.claim_uid == self.servers[server].claim.to_string()
+                && copy.volume.node_id.as_ref() == Some(&log.node_id)
+                && copy.raft.last_log_position() < log.position
+        })
     }
 
     /// Whether a disk is a copy on a new PVC while another server still has its original PVC.

@@ -4,7 +4,7 @@
 use super::{DiskWorld, ModelDisk};
 use crate::facts::{cluster_view, name};
 use crate::rules::{StartRules, peers};
-use convene_consul::RaftPeer;
+use convene_consul::{RaftPeer, known_position};
 use convene_rules::cluster::committed::{RaftSample, committed_peers};
 use convene_rules::cluster::ledger::{
     AgentStart, Ledger, NodeIdSource, ReadyView, VolumeRecord, WriteFirst,
@@ -175,6 +175,8 @@ impl DiskWorld {
     pub(super) fn mark_ready(&mut self, server: usize) -> bool {
         let ready = ReadyView {
             raft_peers: Some(self.raft_peers(server)),
+            last_log: known_position(self.raft(server).last_log_position()),
+            now_unix: 0,
             is_leader: self.leads(server),
             cluster_id: self.new_name("cluster"),
         };

@@ -1,194 +1,55 @@
-//! Starts and stops servers by calling convene's production code. The model only supplies the
-//! observations and executes the resulting steps.
+//! Stops servers by calling convene's production code. The model only supplies the observations and
+//! executes the resulting steps.
 
-use super::world::{GRACE_PERIOD, PodPhase, PodRules, PodShutdown, PodWorld, ShutdownStage};
-use crate::facts::{agent_start, cluster_view, name, peer, start_facts};
+use super::world::{PodRules, PodShutdown, PodWorld, ShutdownStage};
+use crate::facts::{STATEFUL_SET, cluster_view, name};
 use convene_consul::known_position;
 use convene_consul::quorum::is_majority;
 use convene_kubernetes::restart_lock::may_take;
-use convene_rules::cluster::ledger::{Ledger, VolumeRecord};
-use convene_rules::cluster::marker::MarkerStatus;
-use convene_rules::discovery::{Discovery, Peer, PeerStatus, PeerView};
-use convene_rules::start::{Decision, Identity, Rule, StartFacts, StartPlan, decide};
-use convene_rules::stop::cause::ShutdownMode;
+use convene_kubernetes::stateful_set::Ordinal;
+use convene_pod::Leave;
+use convene_rules::cluster::peers::{PartitionedPeers, Sibling};
+use convene_rules::stop::cause::{Cause, ShutdownMode};
 use convene_rules::stop::observation::{LockResult, Observation, PendingLeave, Siblings};
-use convene_rules::stop::plan::ShutdownParams;
+use convene_rules::stop::plan::{ShutdownFacts, plan};
 use convene_rules::stop::progress::ShutdownProgress;
+use convene_rules::stop::siblings::awaited_leaves;
 use convene_rules::stop::stall::StallDetector;
 use convene_rules::stop::{KeepVoteReason, NextLeader, ShutdownStep, Verdict};
-use convene_rules::view::ServerStatus;
-use raft::{ConfigChange, ConfigPeer as RaftPeer, RaftCluster, RaftNode, ip, socket};
+use convene_rules::view::{ServerAddrs, ServerStatus};
+use raft::{ConfigChange, RaftCluster, socket};
 use std::time::Duration;
 
 /// Seconds that an agent spends leaving the WAN pool before it leaves the LAN pool.
 const WAN_LEAVE: u64 = 5;
 
-/// Startup.
-impl PodWorld {
-    /// Starts the agent of a server that is preparing, if the rules allow it.
-    pub fn prepare(&mut self, server: usize) {
-        let pod = &self.pods[server];
-        let (PodPhase::Preparing(since), false) = (&pod.phase, pod.is_paused) else {
-            return;
-        };
-        if self.rules == PodRules::Plain {
-            return self.start_agent(server, None);
-        }
-        let (name, waited) = (name(server), self.now - since);
-        let discovery = self.discover(server);
-        let listed = discovery.listed_id(&name).cloned();
-        let is_listed_here = discovery
-            .peers_with_cluster()
-            .any(|(_, view)| view.raft_peers.contains(&socket(pod.address)));
-        let has_leader = discovery.leader().is_some();
-        match (self.decide(server, &discovery, waited), self.rules) {
-            (_, PodRules::WaitsForAll) if discovery.peers.len() + 1 < self.pods.len() => {}
-            (Decision::Start(start), _) => self.start(server, start, &discovery),
-            (_, PodRules::VotesAfterAMinute) if waited >= 60 => self.start_agent(server, listed),
-            (_, PodRules::InheritsIdDespiteLeader) if has_leader && !is_listed_here => {
-                self.start_agent(server, listed);
-            }
-            (Decision::RemovePredecessor { .. }, _) => {
-                self.remove_predecessor(server);
-            }
-            (Decision::Wait(_) | Decision::Refuse(_), _) => {}
-        }
-    }
-
-    fn volume(&self, server: usize) -> VolumeRecord {
-        let id = self.pods[server].id;
-        VolumeRecord {
-            has_data: id.is_some(),
-            node_id: id.map(|id| id.to_string()),
-            ..VolumeRecord::default()
-        }
-    }
-
-    fn decide(&self, server: usize, discovery: &Discovery, waited: u64) -> Decision {
-        decide(&StartFacts {
-            waited: Duration::from_secs(waited),
-            ..self.facts(&name(server), server, discovery)
-        })
-    }
-
-    fn facts<'a>(&self, name: &'a str, server: usize, discovery: &Discovery) -> StartFacts<'a> {
-        let (address, volume) = (self.pods[server].address, self.volume(server));
-        StartFacts {
-            identity: Identity {
-                namespace: Some("default"),
-                ..Identity::default()
-            },
-            ..start_facts(name, address, self.size(), volume, discovery.clone())
-        }
-    }
-
-    fn start(&mut self, server: usize, start: StartPlan, discovery: &Discovery) {
-        let mut ledger = Ledger {
-            server: &name(server),
-            claim: None,
-            marker: MarkerStatus::Unused,
-            volume: self.volume(server),
-        };
-        ledger.start(&agent_start(
-            start,
-            &self.facts(&name(server), server, discovery),
-        ));
-        let address = self.pods[server].address;
-        let is_listed = self
-            .pods
-            .iter()
-            .any(|pod| pod.raft.peer_at(address).is_some());
-        self.has_bootstrapped_at_listed_address |= start.rule == Rule::Bootstrap && is_listed;
-        self.start_agent(server, ledger.volume.node_id);
-    }
-
-    /// Starts the agent. Consul generates a node ID if there is none on disk.
-    fn start_agent(&mut self, server: usize, node_id: Option<String>) {
-        let pod = &mut self.pods[server];
-        pod.id = node_id.map(|id| id.parse().unwrap()).or(pod.id);
-        let id = *pod.id.get_or_insert_with(|| {
-            self.owners.push(server);
-            self.owners.len() - 1
-        });
-        (pod.phase, pod.has_left) = (PodPhase::Running(RaftNode::new(id)), false);
-    }
-
-    fn remove_predecessor(&mut self, server: usize) {
-        if self.has_acls {
-            return;
-        }
-        let Some(leader) = self.leader() else {
-            return;
-        };
-        let mut peers = self.raft(leader).peers().iter();
-        if let Some(old) = peers.find(|peer| self.owners[peer.id] == server) {
-            self.change_peers(leader, ConfigChange::Remove(old.id), &self.all());
-        }
-    }
-
-    /// Discovers peers through DNS, which returns Pod IPs but no names.
-    fn discover(&self, server: usize) -> Discovery {
-        let others = self.all().into_iter().filter(|other| *other != server);
-        let peers = others
-            .filter(|other| self.pods[*other].exists())
-            .map(|other| self.query(other));
-        Discovery {
-            peers: peers.collect(),
-            ..Discovery::default()
-        }
-    }
-
-    fn query(&self, server: usize) -> Peer {
-        let pod = &self.pods[server];
-        let status = match pod.agent() {
-            _ if pod.is_paused => PeerStatus::Unknown("is unresponsive".to_owned()),
-            None if pod.id.is_none() => PeerStatus::Empty,
-            None => PeerStatus::Starting,
-            Some(_) if pod.raft.is_empty() => PeerStatus::Uninitialized,
-            Some(agent) => PeerStatus::InCluster(self.view(server, agent)),
-        };
-        Peer {
-            node_name: (!pod.is_paused).then(|| name(server)),
-            ..peer(ip(pod.address).to_string(), pod.address, status)
-        }
-    }
-
-    fn view(&self, server: usize, agent: &RaftNode) -> PeerView {
-        let raft = self.raft(server);
-        let listed = |peer: &RaftPeer| peer.listed_as(&name(self.owners[peer.id]));
-        // Until its first Raft contact, an agent reports only addresses.
-        let reports_servers = agent.has_contact && !self.has_acls;
-        PeerView {
-            leader: agent.leader.map(|at| socket(self.pods[at].address)),
-            raft_peers: raft.peers().iter().map(RaftPeer::socket).collect(),
-            servers: reports_servers.then(|| raft.peers().iter().map(listed).collect()),
-            is_token_unknown: false,
-            last_log: known_position(raft.last_log_position()),
-        }
-    }
-}
-
-/// Shutdown.
 impl PodWorld {
     pub fn begin_stop(&mut self, server: usize) {
         let pod = &self.pods[server];
         if pod.stop.is_some() {
             return;
         }
-        if self.rules == PodRules::Plain || !pod.is_responsive() || pod.raft.peers().len() < 2 {
+        let cause = match self.replicas {
+            _ if !self.has_role => Cause::NoAccess,
+            0 => Cause::TornDown,
+            replicas if server >= replicas => Cause::ScaledDown,
+            _ => Cause::PodDeleted,
+        };
+        let (_, mut request) = plan(ShutdownFacts {
+            cause,
+            leave: Leave::Auto,
+            grace_period: Duration::from_secs(self.grace_period),
+            is_in_pod: true,
+            has_stable_address: self.rules.is_chart(),
+            external_voters: ServerAddrs::new(),
+        });
+        request.is_scaled_down &= self.rules != PodRules::IgnoresScaleDown;
+        if self.rules == PodRules::Plain
+            || !pod.is_responsive()
+            || request.mode == ShutdownMode::Stop
+        {
             return self.kill(server);
         }
-        let request = ShutdownParams {
-            mode: if self.rules.is_chart() {
-                ShutdownMode::Restart
-            } else {
-                ShutdownMode::Leave
-            },
-            grace_period: Duration::from_secs(GRACE_PERIOD),
-            is_in_pod: true,
-            is_expected_back: true,
-            ..ShutdownParams::default()
-        };
         let progress = ShutdownProgress::new(request, StallDetector::default(), Duration::ZERO);
         self.pods[server].stop = Some(PodShutdown {
             begun: self.now,
@@ -204,7 +65,7 @@ impl PodWorld {
         };
         let waited = self.now - begun;
         let next = match stage {
-            _ if waited >= GRACE_PERIOD => None,
+            _ if waited >= self.grace_period => None,
             _ if self.pods[server].is_paused => Some(stage),
             ShutdownStage::Deciding(facts) => self.run_rules(server, facts, waited),
             ShutdownStage::Exiting => None,
@@ -225,7 +86,12 @@ impl PodWorld {
     ) -> Option<ShutdownStage> {
         let now = Duration::from_secs(waited);
         loop {
-            match facts.advance(self.observe(server), now) {
+            let observed = self.observe(server, &facts);
+            let step = facts.advance(observed, now);
+            if facts.cleanup_deadline(step).is_some() {
+                self.remove_scaled_down_peers();
+            }
+            match step {
                 ShutdownStep::Wait(_) | ShutdownStep::WaitForOthersToLeave => {
                     return Some(ShutdownStage::Deciding(facts));
                 }
@@ -272,13 +138,13 @@ impl PodWorld {
     }
 
     fn take_lock(&mut self, server: usize, overdue: Option<&str>) -> LockResult {
-        if !self.rules.is_chart() {
+        if !self.has_role {
             return LockResult::Skipped;
         }
-        // A server releases the lock once it is ready again.
-        let holder = self
-            .lock
-            .filter(|at| self.pods[*at].stop.is_some() || !self.is_caught_up(*at));
+        // A server releases the lock once it is ready again, or has left for good.
+        let is_away =
+            |at: usize| at < self.replicas && (!self.is_caught_up(at) || self.pods[at].is_lost);
+        let holder = (self.lock).filter(|at| self.pods[*at].stop.is_some() || is_away(*at));
         if self.rules != PodRules::ChartWithoutLock
             && let Some(holder) = holder
             && (self.is_exiting(holder) || !may_take(Some(&name(holder)), &name(server), overdue))
@@ -287,6 +153,25 @@ impl PodWorld {
         }
         self.lock = Some(server);
         LockResult::Taken
+    }
+
+    /// Returns the Raft peers that are scaled down. `None` without a leader to list them.
+    fn scaled_down_peers(&self) -> Option<Vec<Sibling>> {
+        let peers = PartitionedPeers::new(STATEFUL_SET, None, self.listed_servers(self.leader()?));
+        Some(peers.scaled_down(0..self.replicas.try_into().unwrap()))
+    }
+
+    fn remove_scaled_down_peers(&mut self) {
+        for Sibling { pod, peer } in self.scaled_down_peers().unwrap_or_default() {
+            if let (Some(leader), false) = (self.leader(), self.pods[pod.number as usize].exists())
+            {
+                self.change_peers(
+                    leader,
+                    ConfigChange::Remove(peer.id.parse().unwrap()),
+                    &self.all(),
+                );
+            }
+        }
     }
 
     fn is_exiting(&self, server: usize) -> bool {
@@ -354,7 +239,12 @@ impl PodWorld {
         })
     }
 
-    fn observe(&self, server: usize) -> Observation {
+    fn observe(&self, server: usize, progress: &ShutdownProgress) -> Observation {
+        let params = progress.params();
+        let looks_for_scale_down = self.has_role
+            && params.is_expected_back
+            && !progress.lock().is_requested()
+            && self.rules != PodRules::IgnoresScaleDown;
         let pod = &self.pods[server];
         let others = || {
             let others = self.all().into_iter().filter(move |other| *other != server);
@@ -369,6 +259,13 @@ impl PodWorld {
         Observation {
             cluster,
             siblings: self.siblings(server),
+            scaled_down: if looks_for_scale_down {
+                let own_pod = Ordinal::of_pod(&name(server));
+                (self.scaled_down_peers())
+                    .map(|it| awaited_leaves(&it, own_pod.as_ref(), params.mode))
+            } else {
+                Some(ServerAddrs::new())
+            },
             pending_leave: if stops.any(|stop| matches!(stop.stage, ShutdownStage::Leaving(_))) {
                 PendingLeave::InProgress
             } else if self.has_acls {
@@ -381,8 +278,19 @@ impl PodWorld {
     }
 
     fn siblings(&self, server: usize) -> Siblings {
+        let is_terminating = |at: usize| !self.pods[at].exists() || self.pods[at].stop.is_some();
+        if self.has_role {
+            let remains = server < self.replicas && self.replicas != 1;
+            return if self.replicas == 0 || remains && (0..self.replicas).all(is_terminating) {
+                Siblings::AllTerminating
+            } else {
+                Siblings::MayKeepRunning
+            };
+        }
         let peers = self.pods[server].raft.peers().iter();
-        let first = peers.min_by_key(|peer| self.owners[peer.id]).unwrap();
+        let Some(first) = peers.min_by_key(|peer| self.owners[peer.id]) else {
+            return Siblings::MayKeepRunning;
+        };
         let mut pods = self.pods.iter();
         match pods.position(|pod| pod.address == first.address && pod.agent().is_some()) {
             _ if self.rules == PodRules::AlwaysLeaves => Siblings::MayKeepRunning,

@@ -1,0 +1,131 @@
+//! Detects an older copy of the data on the server's own PVC, as after a reverted VolumeSnapshot.
+//! Such a server has forgotten writes that it acknowledged, so its vote could elect a leader that
+//! lacks them.
+//!
+//! A ready server records its last log position in the marker. Data that ends before that position
+//! is *reverted*. If there is a leader, it is stale like any other. Without one, the server waits
+//! while another Pod may have the lost writes. Otherwise it starts with a warning, so that all
+//! volumes can be reverted together.
+//!
+//! The rule must not apply:
+//!
+//! - on another PVC, with another node ID, or after a recovery has replaced the cluster ID;
+//! - with `peers.json`, or if the log is missing or unreadable;
+//! - if an agent was started on this volume after the position was recorded. Every start deletes the
+//!   position, but not without the Kubernetes API, and not after a rollback of convene.
+
+use super::{Decision, StartFacts, StartPlan, is_superseded, wait, with_stale_data};
+use crate::discovery::{Peer, PeerStatus, PeerView};
+use convene_consul::LogPosition;
+use convene_kubernetes::stateful_set::Ordinal;
+use convene_report::{Failure, Reason};
+
+/// Returns the position that the volume's data must reach, if the rule applies.
+pub fn recorded_position(facts: &StartFacts<'_>) -> Option<LogPosition> {
+    let marker = facts.marker.marker()?;
+    let log = marker.logs.get(facts.pod_name)?;
+    let applies = facts.volume.has_data
+        && !facts.volume.has_peers_json
+        && marker.ids.contains(&log.cluster_id)
+        && facts.volume.node_id.as_ref() == Some(&log.node_id)
+        && facts.claim_uid == Some(&log.claim_uid)
+        && facts.last_run_unix <= Some(log.recorded_unix);
+    applies.then_some(log.position)
+}
+
+/// Whether the volume's data ends before its recorded position.
+pub fn is_reverted(facts: &StartFacts<'_>) -> bool {
+    let positions = facts.last_position.zip(recorded_position(facts));
+    positions.is_some_and(|(last, recorded)| last < recorded)
+}
+
+/// Whether the marker should tell the other servers not to wait for this one, because it lacks its
+/// latest writes too. Data that is stale for another reason counts, since it cannot start either.
+pub fn must_announce(facts: &StartFacts<'_>) -> bool {
+    let marker = facts.marker.marker();
+    (is_reverted(facts) || facts.volume.has_data && is_superseded(facts))
+        && facts.discovery.leader().is_none()
+        && marker.is_some_and(|marker| !marker.reverted.contains(facts.pod_name))
+}
+
+/// Returns `None` if the server starts with its data.
+pub(super) fn decide(facts: &StartFacts<'_>) -> Option<Decision> {
+    if !is_reverted(facts) {
+        return None;
+    }
+    if facts.discovery.leader().is_some() {
+        return Some(with_stale_data(facts));
+    }
+    let obstacle = match other_pods(facts) {
+        None => "the StatefulSet's other Pods cannot be listed".to_owned(),
+        Some(_) if is_covered_by_only_peer(facts) => return None,
+        Some(pods) => {
+            let pod = pods.into_iter().find(|pod| may_have_writes(facts, pod))?;
+            format!("{} may have them, and {}", pod.name, pod.status)
+        }
+    };
+    let message = format!(
+        "waiting until the cluster has a leader. {}. But {obstacle}. Start the other servers. If \
+         too few of them have their latest data, see docs/recovery.md#a-reverted-volume",
+        describe(facts)?
+    );
+    Some(wait(Reason::VolumeOutdated, message))
+}
+
+/// Returns the warning for a start that accepts the loss of the writes.
+pub fn warning(facts: &StartFacts<'_>, start: StartPlan) -> Option<Failure> {
+    if start.archive || !is_reverted(facts) || is_covered_by_only_peer(facts) {
+        return None;
+    }
+    let message = format!(
+        "{}. The server starts with that data, so the cluster may continue without those writes",
+        describe(facts)?
+    );
+    Some(Failure::new(Reason::DataLost, message))
+}
+
+fn describe(facts: &StartFacts<'_>) -> Option<String> {
+    let ((term, index), (recorded_term, recorded_index)) =
+        facts.last_position.zip(recorded_position(facts))?;
+    Some(format!(
+        "This volume was reverted to an older copy, and lacks acknowledged writes: its data ends at \
+         term {term} and index {index}, but had reached term {recorded_term} and index \
+         {recorded_index}"
+    ))
+}
+
+/// Returns the StatefulSet's other Pods, or `None` if they are unknown.
+fn other_pods<'a>(facts: &'a StartFacts<'_>) -> Option<Vec<&'a Peer>> {
+    let discovery = [&facts.discovery, &facts.siblings]
+        .into_iter()
+        .find(|discovery| discovery.replicas.is_some())?;
+    let is_sibling = |peer: &&Peer| {
+        Ordinal::of_pod(&peer.name)
+            .is_some_and(|pod| Some(&*pod.stateful_set) == facts.identity.stateful_set)
+    };
+    Some(discovery.peers.iter().filter(is_sibling).collect())
+}
+
+fn may_have_writes(facts: &StartFacts<'_>, pod: &Peer) -> bool {
+    let marker = facts.marker.marker();
+    if marker.is_some_and(|marker| marker.reverted.contains(&pod.name)) {
+        return false;
+    }
+    match &pod.status {
+        PeerStatus::InCluster(view) => {
+            view.last_log.is_none() || view.last_log >= recorded_position(facts)
+        }
+        PeerStatus::Empty | PeerStatus::Uninitialized => false,
+        _ => true,
+    }
+}
+
+/// Whether the cluster has two servers, and the other one is running with the writes. That server
+/// needs this one's vote, and never votes for an older log.
+fn is_covered_by_only_peer(facts: &StartFacts<'_>) -> bool {
+    let is_pair = |view: &PeerView| view.raft_peers.len() == 2 && view.last_log.is_some();
+    matches!(
+        other_pods(facts).as_deref(),
+        Some([pod]) if pod.view().is_some_and(is_pair) && may_have_writes(facts, pod)
+    )
+}

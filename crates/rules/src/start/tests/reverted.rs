@@ -1,0 +1,171 @@
+//! The start of a server whose volume was reverted to an older copy on the same PVC.
+
+use super::*;
+use crate::cluster::marker::RecordedLog;
+use crate::start::reverted::{is_reverted, must_announce, warning};
+
+const RECORDED_UNIX: u64 = NOW_UNIX - 100;
+
+type Change = fn(&mut StartScenario);
+
+/// This server's log had reached term 2 and index 9. The other two servers have no Pods.
+fn reverted() -> StartScenario {
+    let mut marker = marker_of_three();
+    let log = RecordedLog {
+        cluster_id: "cluster".to_owned(),
+        node_id: "id-2".to_owned(),
+        claim_uid: "pvc-2".to_owned(),
+        position: (2, 9),
+        recorded_unix: RECORDED_UNIX,
+    };
+    marker.logs.insert(THIS_SERVER.to_owned(), log);
+    StartScenario {
+        has_data: true,
+        node_id: Some("id-2"),
+        state: Some(in_cluster_state()),
+        claim_uid: Some("pvc-2".to_owned()),
+        last_position: Some((2, 8)),
+        last_run_unix: Some(RECORDED_UNIX),
+        marker: MarkerStatus::Present(marker),
+        replicas: Some(3),
+        ..StartScenario::default()
+    }
+}
+
+fn changed(change: Change) -> StartScenario {
+    let mut scenario = reverted();
+    change(&mut scenario);
+    scenario
+}
+
+fn marker(scenario: &mut StartScenario) -> &mut Marker {
+    match &mut scenario.marker {
+        MarkerStatus::Present(marker) => marker,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn running(number: u8, last_log: Option<LogPosition>) -> Peer {
+    with_view(in_cluster(number, None, &[0, 1, 2]), |it| {
+        it.last_log = last_log
+    })
+}
+
+/// Returns the reason of the wait, or the reason of the start's warning.
+fn outcome(scenario: StartScenario) -> Result<Option<Reason>, Reason> {
+    scenario.with_facts(|facts| match decide(facts) {
+        Decision::Start(start) => Ok(warning(facts, start).map(|it| it.reason)),
+        other => Err(other.blocker().reason),
+    })
+}
+
+#[test]
+fn only_data_that_ends_before_its_own_recorded_position_is_reverted() {
+    #[rustfmt::skip]
+    let cases: &[(&str, Change, bool)] = &[
+        ("a lower index", |_| (), true),
+        ("a lower term with a higher index", |it| it.last_position = Some((1, 50)), true),
+        ("a copy from before convene", |it| (it.state, it.last_run_unix) = (None, None), true),
+        ("the same position", |it| it.last_position = Some((2, 9)), false),
+        ("a higher term with a lower index", |it| it.last_position = Some((3, 5)), false),
+        ("an unreadable log", |it| it.last_position = None, false),
+        ("a missing log", |it| it.has_data = false, false),
+        ("peers.json", |it| it.has_peers_json = true, false),
+        ("a new PVC", |it| it.claim_uid = Some("new".to_owned()), false),
+        ("another node ID", |it| it.node_id = Some("other"), false),
+        ("a recovery since", |it| marker(it).record_recovery("recovery", None), false),
+        ("a start since", |it| it.last_run_unix = Some(RECORDED_UNIX + 1), false),
+    ];
+    for (case, change, expected) in cases {
+        assert_eq!(
+            changed(*change).with_facts(is_reverted),
+            *expected,
+            "{case}"
+        );
+    }
+}
+
+#[test]
+fn reverted_data_is_archived_once_a_leader_has_removed_the_server() {
+    let listed = changed(|it| it.peers = two_peers_listing(&[0, 1, 2]));
+    assert!(listed.waits(Reason::PredecessorListed).is_some());
+    let removed = || changed(|it| it.peers = two_peers_listing(&[0, 1]));
+    removed().archives_and_starts(Rule::OldData);
+    assert_eq!(outcome(removed()), Ok(None));
+}
+
+#[test]
+fn without_a_leader_the_server_waits_only_while_another_pod_may_have_the_writes() {
+    let (waits, loses) = (Err(Reason::VolumeOutdated), Ok(Some(Reason::DataLost)));
+    let gone_back: Change = |it| _ = marker(it).reverted.insert("consul-server-0".to_owned());
+    #[rustfmt::skip]
+    let cases: &[(&str, Change, _)] = &[
+        ("it is down", |_| (), waits),
+        ("it is starting", |it| it.peers[0].status = PeerStatus::Starting, waits),
+        ("it has the writes", |it| it.peers[0] = running(0, Some((2, 9))), waits),
+        ("its log is unknown", |it| it.peers[0] = running(0, None), waits),
+        ("the Pods are unknown", |it| (it.peers, it.replicas) = (vec![], None), waits),
+        ("it lacks the writes", |it| it.peers[0] = running(0, Some((2, 8))), loses),
+        ("it is empty", |it| it.peers[0].status = PeerStatus::Empty, loses),
+        ("it has gone back too", gone_back, loses),
+        ("it is no Pod of the StatefulSet", |it| it.peers[0].name = "vm-0".to_owned(), loses),
+        ("a single server", |it| it.peers.clear(), loses),
+    ];
+    for (case, change, expected) in cases {
+        let mut scenario = changed(|it| it.peers[1].status = PeerStatus::Empty);
+        change(&mut scenario);
+        assert_eq!(outcome(scenario), *expected, "{case}");
+    }
+}
+
+#[test]
+fn one_of_two_starts_without_a_loss_once_the_other_runs_with_the_writes() {
+    let with_peer = |peer| StartScenario {
+        peers: vec![peer],
+        ..reverted()
+    };
+    let current = with_view(in_cluster(0, None, &[0, 2]), |it| {
+        it.last_log = Some((2, 9))
+    });
+    assert_eq!(outcome(with_peer(current)), Ok(None));
+    for other in [podless_peer(0), running(0, Some((2, 9)))] {
+        assert_eq!(outcome(with_peer(other)), Err(Reason::VolumeOutdated));
+    }
+}
+
+#[test]
+fn operator_can_start_reverted_data_unless_it_is_stale_too() {
+    let forced_start_warning = |scenario: StartScenario| {
+        scenario.with_facts(|facts| {
+            let start = suggested_start_now(facts, &decide(facts).blocker())?;
+            Some((start.rule, warning(facts, start)?.reason))
+        })
+    };
+    assert_eq!(
+        forced_start_warning(reverted()),
+        Some((Rule::StartNow, Reason::DataLost))
+    );
+    assert_eq!(
+        forced_start_warning(changed(|it| marker(it).record_removal(THIS_SERVER))),
+        None
+    );
+}
+
+#[test]
+fn server_tells_its_peers_once_that_it_has_gone_back() {
+    #[rustfmt::skip]
+    let cases: &[(&str, Change, bool)] = &[
+        ("reverted", |_| (), true),
+        ("reverted to an earlier node ID", |it| it.node_id = Some("earlier"), true),
+        ("already recorded", |it| _ = marker(it).reverted.insert(THIS_SERVER.to_owned()), false),
+        ("there is a leader", |it| it.peers = two_peers_listing(&[0, 1, 2]), false),
+        ("moved to a new PVC", |it| (it.claim_uid, it.peer_on_old_claim) = (None, Some("other")), false),
+    ];
+    for (case, change, expected) in cases {
+        assert_eq!(
+            changed(*change).with_facts(must_announce),
+            *expected,
+            "{case}"
+        );
+    }
+}
