@@ -92,7 +92,17 @@ pub enum RecordOutcome {
 /// unreadable, persists only the volume's part and returns an error.
 pub async fn try_record(
     context: &Context,
+    marker: MarkerStatus,
+    change: impl Fn(&mut Ledger<'_>) -> WriteFirst,
+) -> Result<RecordOutcome, Error> {
+    try_record_archiving(context, marker, &ALL_STATE, change).await
+}
+
+/// Like [`try_record`], but archives only `entries` if `change` abandons the volume's data.
+pub async fn try_record_archiving(
+    context: &Context,
     mut marker: MarkerStatus,
+    entries: &[&str],
     change: impl Fn(&mut Ledger<'_>) -> WriteFirst,
 ) -> Result<RecordOutcome, Error> {
     let claim = context.pvc().await;
@@ -106,7 +116,7 @@ pub async fn try_record(
         };
         let write_first = change(&mut ledger);
         if write_first == WriteFirst::Volume {
-            write_volume(context, &volume, &ledger.volume)?;
+            write_volume(context, &volume, &ledger.volume, entries)?;
         }
         if ledger.marker != marker
             && let MarkerStatus::Present(new_marker) = &ledger.marker
@@ -124,7 +134,7 @@ pub async fn try_record(
             if read_volume(&context.data)? != volume {
                 continue;
             }
-            write_volume(context, &volume, &ledger.volume)?;
+            write_volume(context, &volume, &ledger.volume, entries)?;
         }
         return match marker {
             MarkerStatus::Unreadable(why) => Err(Error::Kubernetes(why)),
@@ -159,7 +169,7 @@ pub fn update_volume(
     let old = read_volume(&context.data)?;
     let mut new = old.clone();
     change(&mut new);
-    write_volume(context, &old, &new)
+    write_volume(context, &old, &new, &ALL_STATE)
 }
 
 /// Reads the cluster marker. A server without convene's RBAC Role gets [`MarkerStatus::Unused`].
@@ -201,10 +211,15 @@ pub fn read_volume(data: &DataDir) -> Result<VolumeRecord, volume::Error> {
 
 /// Persists the difference between `old` and `new`. The writes are ordered so that a crash never
 /// leaves `peers.json` without its matching state file.
-fn write_volume(context: &Context, old: &VolumeRecord, new: &VolumeRecord) -> Result<(), Error> {
+fn write_volume(
+    context: &Context,
+    old: &VolumeRecord,
+    new: &VolumeRecord,
+    entries_to_archive: &[&str],
+) -> Result<(), Error> {
     let data = &context.data;
     if old.has_data && !new.has_data {
-        archive(data, &ALL_STATE)?;
+        archive(data, entries_to_archive)?;
     }
     if let Some(id) = &new.node_id {
         data.write(NODE_ID, id)?;

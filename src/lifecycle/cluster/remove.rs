@@ -88,10 +88,18 @@ async fn try_remove_predecessor(
 /// Returns the Raft peers that were scaled out of the StatefulSet. Returns an empty list if convene
 /// lacks the permissions to check, and `None` if Kubernetes or the leader is unavailable.
 pub async fn scaled_down_peers(context: &Context, agent: &AgentClient) -> Option<Vec<Sibling>> {
+    scaled_down_among(context, agent.raft_configuration()).await
+}
+
+/// Like [`scaled_down_peers`], with the Raft peers that `servers` returns.
+pub async fn scaled_down_among(
+    context: &Context,
+    servers: impl Future<Output = Result<Vec<RaftServer>, Error>>,
+) -> Option<Vec<Sibling>> {
     let Some(stateful_set) = if_allowed(context.stateful_set().await).ok()?.flatten() else {
         return Some(Vec::new());
     };
-    let (marker, servers) = tokio::join!(marker::read(context), agent.raft_configuration());
+    let (marker, servers) = tokio::join!(marker::read(context), servers);
     if servers.as_ref().is_err_and(Error::is_denied) {
         return Some(Vec::new());
     }

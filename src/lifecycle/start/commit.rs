@@ -4,7 +4,7 @@ use super::advertise::Advertised;
 use super::{handle_unwritable_volume, node_id};
 use crate::lifecycle::cluster::marker::new_id;
 use crate::lifecycle::cluster::record::{
-    self, RecordOutcome, archive, record_from_marker, try_record, update_volume,
+    self, RecordOutcome, archive, record_from_marker, try_record_archiving, update_volume,
 };
 use crate::lifecycle::context::Context;
 use crate::settings::Container;
@@ -16,10 +16,16 @@ use convene_rules::start::commit::{
     abandons_node_id, keeps_agent_state, recheck, requires_marker_write, votes,
 };
 use convene_rules::start::node_id::lost_id;
-use convene_rules::start::reverted::is_reverted;
+use convene_rules::start::reverted::{is_reverted, recorded_position};
 use convene_rules::start::{Decision, StartFacts, StartPlan, wait};
 use convene_rules::volume::{PersistedState, SavedAccess};
+use std::time::Duration;
+use tokio::time::timeout;
 use tracing::warn;
+
+/// How long an ordinary restart waits for the marker, in which it only deletes its log position. An
+/// admission webhook that is down delays every write, and a position that remains is ignored.
+const ROUTINE_WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Records a start in the marker and on the volume. Returns `Decision::Start(start)`, unless the
 /// start requires a marker update, and either that update is forbidden or a concurrent change to
@@ -76,13 +82,19 @@ fn remains_to_archive(
 ) -> Result<Vec<&'static str>, volume::Error> {
     data.existing(if facts.volume.has_data {
         &[]
-    } else if keeps_agent_state(start, facts) {
-        &RAFT_STATE
     } else if start.archive || abandons_node_id(start, facts) || data.has_nonempty_raft_dir()? {
-        &ALL_STATE
+        state_to_archive(start, facts)
     } else {
         &[MOVED_SNAPSHOT]
     })
+}
+
+fn state_to_archive(start: StartPlan, facts: &StartFacts<'_>) -> &'static [&'static str] {
+    if keeps_agent_state(start, facts) {
+        &RAFT_STATE
+    } else {
+        &ALL_STATE
+    }
 }
 
 /// Records the start, and retries on write conflicts for as long as the start remains valid.
@@ -94,12 +106,25 @@ async fn try_record_start(
 ) -> Result<Decision, record::Error> {
     let mut facts = facts.clone();
     if !requires_marker_write(start, &facts) {
-        record_from_marker(context, facts.marker, |ledger| ledger.start(agent_start)).await?;
+        let record = |marker| record_from_marker(context, marker, |it| it.start(agent_start));
+        let is_routine = recorded_position(&facts).is_some() && !agent_start.is_reverted;
+        let limit = if is_routine {
+            ROUTINE_WRITE_TIMEOUT
+        } else {
+            Duration::MAX
+        };
+        match timeout(limit, record(facts.marker)).await {
+            Ok(result) => result?,
+            Err(elapsed) => record(MarkerStatus::Unreadable(elapsed.to_string())).await?,
+        };
         return Ok(Decision::Start(start));
     }
     loop {
-        facts.marker = match try_record(context, facts.marker, |ledger| ledger.start(agent_start))
-            .await?
+        let entries = state_to_archive(start, &facts);
+        facts.marker = match try_record_archiving(context, facts.marker, entries, |it| {
+            it.start(agent_start)
+        })
+        .await?
         {
             RecordOutcome::Done(_) => return Ok(Decision::Start(start)),
             RecordOutcome::Forbidden(why) => {

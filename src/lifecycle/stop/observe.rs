@@ -3,7 +3,7 @@
 use super::cause::service_status;
 use super::commits::observe_commits;
 use super::{POLL_INTERVAL, Shutdown};
-use crate::lifecycle::cluster::remove::scaled_down_peers;
+use crate::lifecycle::cluster::remove::scaled_down_among;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::gossip;
 use crate::lifecycle::observe::{port, replicas};
@@ -16,8 +16,8 @@ use convene_rules::stop::cause::{Cause, ShutdownMode, is_torn_down};
 use convene_rules::stop::observation::{LockResult, Observation, PendingLeave, Siblings};
 use convene_rules::stop::plan::{Denial, ServiceStatus};
 use convene_rules::stop::siblings::{
-    are_others_terminating, awaited_leaves, first_ordinal, is_absent_from_raft, pending_leave,
-    pending_leave_from_gossip,
+    are_others_terminating, awaited_leaves, first_ordinal, is_absent_from_raft, peers_from_gossip,
+    pending_leave, pending_leave_from_gossip,
 };
 use convene_rules::stop::timing::QUICK_TIMEOUT;
 use convene_rules::view::{ClusterView, ServerAddrs};
@@ -42,7 +42,7 @@ impl Shutdown<'_> {
         let (siblings, pending_leave, scaled_down) = tokio::join!(
             self.siblings(&observed.cluster),
             self.pending_leave(&observed.cluster),
-            self.scaled_down(),
+            self.scaled_down(&observed.cluster),
         );
         Observation {
             siblings,
@@ -164,13 +164,24 @@ impl Shutdown<'_> {
     }
 
     /// See [`Observation::scaled_down`].
-    async fn scaled_down(&self) -> Option<ServerAddrs> {
+    async fn scaled_down(&self, cluster: &ClusterView) -> Option<ServerAddrs> {
         let params = self.progress.params();
         let leaves_for_good = params.mode == ShutdownMode::Leave && !params.is_expected_back;
         if leaves_for_good || self.progress.lock().is_requested() || self.cause == Cause::Unknown {
             return Some(ServerAddrs::new());
         }
-        let peers = scaled_down_peers(self.context, &self.local.agent).await?;
+        let servers = async {
+            match (self.local.agent.raft_configuration().await, &cluster.peers) {
+                // A leave could hand the cluster to the scaled-down servers, also without a token.
+                (Err(error), Some(peers))
+                    if error.is_denied() && params.mode == ShutdownMode::Leave =>
+                {
+                    Ok(peers_from_gossip(peers, &gossip_servers(self).await))
+                }
+                (result, _) => result,
+            }
+        };
+        let peers = scaled_down_among(self.context, servers).await?;
         Some(awaited_leaves(
             &peers,
             self.context.config.ordinal(),
@@ -196,9 +207,15 @@ async fn find_first_ordinal(shutdown: &Shutdown<'_>, peers: &ServerAddrs) -> Opt
     )
 }
 
-/// Returns the node names of the servers in this agent's gossip, by IP address. If several servers
-/// have had an address, the live one takes precedence.
+/// Returns the node names of the servers in this agent's gossip, by IP address.
 async fn server_names(shutdown: &Shutdown<'_>) -> BTreeMap<IpAddr, String> {
+    let servers = gossip_servers(shutdown).await.into_iter();
+    servers.map(|(ip, server)| (ip, server.name)).collect()
+}
+
+/// Returns the servers in this agent's gossip, by IP address. If several servers have had an address,
+/// the live one takes precedence.
+async fn gossip_servers(shutdown: &Shutdown<'_>) -> BTreeMap<IpAddr, Member> {
     let mut servers = shutdown.local.agent.servers().await.unwrap_or_default();
     // With ACLs and no token, the API returns an empty list, so query gossip directly.
     if servers.is_empty()
@@ -212,7 +229,7 @@ async fn server_names(shutdown: &Shutdown<'_>) -> BTreeMap<IpAddr, String> {
     servers.sort_by_key(|server| (server.is_alive(), !server.has_left()));
     servers
         .into_iter()
-        .filter_map(|server| Some((server.ip()?, server.name)))
+        .filter_map(|server| Some((server.ip()?, server)))
         .collect()
 }
 

@@ -5,6 +5,7 @@ use super::stale_data::copy;
 use nix::sys::signal::Signal;
 use serde_json::json;
 use std::fs;
+use std::path::PathBuf;
 use support::command::consul_binary;
 use support::fake_agent::write_file;
 use support::kubernetes::Kubernetes;
@@ -69,6 +70,12 @@ fn reverted_volume_waits_for_a_leader_and_is_then_replaced() {
     until_voters(&servers[0], 3);
     servers.iter().for_each(|server| server.until_key("late"));
     let last_rules = servers.each_ref().map(|it| rules(it).pop().unwrap());
+    let archive = PathBuf::from(
+        servers[1].until_logged("DataArchived")["directory"]
+            .as_str()
+            .unwrap(),
+    );
+    assert!(archive.join("raft").exists() && !archive.join("serf").exists());
     assert_eq!(last_rules, ["Data", "OldData", "Data"]);
     assert!(!kubernetes.events().contains(&"DataLost".to_owned()));
 }
@@ -110,6 +117,17 @@ fn operator_starts_two_reverted_volumes_without_the_current_one() {
     }
     until_all_ready(&reverted);
     assert!(reverted[0].agent().has("early") && !reverted.iter().any(has_archive));
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn two_reverted_volumes_get_their_writes_back_from_the_current_one() {
+    let (consul, (_kubernetes, mut servers)) = (consul_binary(), copied::<3>());
+    servers[1..].iter_mut().for_each(revert);
+    servers[0].until_no_leader();
+    servers[1..].iter_mut().for_each(|it| start(it, &consul));
+    until_all_ready(&servers);
+    servers.iter().for_each(|server| server.until_key("late"));
 }
 
 /// Plain Consul stands in for the last release, which neither updates nor deletes a position.

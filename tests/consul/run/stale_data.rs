@@ -705,6 +705,27 @@ fn server_at_its_pod_ip_outlasts_those_that_the_same_update_scales_down() {
 
 #[test]
 #[ignore = "needs consul"]
+fn server_without_a_token_finds_the_scaled_down_ones_in_gossip() {
+    let (kubernetes, mut servers) = installed::<2>("120s");
+    for server in &servers {
+        kubernetes.delete(&format!("services/{}", server.name));
+    }
+    let acls = r#"-hcl=acl { enabled = true, default_policy = "deny" }"#;
+    form(&mut servers, &consul_binary(), &[acls]);
+    scale(&kubernetes, 1);
+    kubernetes.terminate(&servers[0].name);
+    servers[0].signal(Signal::SIGTERM);
+    assert_eq!(
+        servers[0].until_logged("ShutdownDelayed")["waiting_for"],
+        "OtherLeave"
+    );
+    delete(&kubernetes, &mut servers[1]);
+    assert_eq!(servers[0].wait_for_exit(), 0);
+    assert_eq!(servers.each_ref().map(|it| it.count("Left")), [0, 1]);
+}
+
+#[test]
+#[ignore = "needs consul"]
 fn scaled_down_last_voter_waits_for_a_server_that_was_drained() {
     let (kubernetes, [mut first, mut second, mut last]) = formed_without_services();
     delete(&kubernetes, &mut first);

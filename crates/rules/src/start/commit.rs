@@ -1,6 +1,8 @@
 //! Decides what must be recorded before a start.
 
-use super::{Decision, Rule, StartFacts, StartPlan, decide, inherits_vote, wait};
+use super::{
+    Decision, Rule, StartFacts, StartPlan, decide, inherits_vote, is_stale, reverted, wait,
+};
 use crate::cluster::marker::MarkerStatus;
 use convene_report::Reason;
 
@@ -27,10 +29,15 @@ pub fn abandons_node_id(start: StartPlan, facts: &StartFacts<'_>) -> bool {
         && (was_in_cluster || facts.other_cluster_record.is_some())
 }
 
-/// Whether a server that [abandons its node ID](abandons_node_id) keeps its gossip keyring, tokens and
-/// services, as it would with plain Consul. Those of stale data or another cluster must go.
+/// Whether a server that gives up its Raft data keeps its gossip keyring, tokens and services, as it
+/// would with plain Consul. That is so if it only [abandons its node ID](abandons_node_id), or its
+/// volume was only [reverted]. Those of other stale data or another cluster must go.
 pub fn keeps_agent_state(start: StartPlan, facts: &StartFacts<'_>) -> bool {
-    abandons_node_id(start, facts) && !start.archive && facts.other_cluster_record.is_none()
+    if start.archive {
+        start.rule == Rule::OldData && reverted::is_reverted(facts) && !is_stale(facts)
+    } else {
+        abandons_node_id(start, facts) && facts.other_cluster_record.is_none()
+    }
 }
 
 /// Whether the marker must be written before the agent may start. False if the server keeps its

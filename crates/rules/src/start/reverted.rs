@@ -7,6 +7,9 @@
 //! while another Pod may have the lost writes. Otherwise it starts with a warning, so that all
 //! volumes can be reverted together.
 //!
+//! If those Pods are all running, but too few to elect a leader, just enough reverted servers start
+//! to complete a quorum. A candidate then needs every vote, so the newest log wins.
+//!
 //! The rule must not apply:
 //!
 //! - on another PVC, with another node ID, or after a recovery has replaced the cluster ID;
@@ -17,8 +20,14 @@
 use super::{Decision, StartFacts, StartPlan, is_superseded, wait, with_stale_data};
 use crate::discovery::{Peer, PeerStatus, PeerView};
 use convene_consul::LogPosition;
+use convene_consul::quorum::is_majority;
 use convene_kubernetes::stateful_set::Ordinal;
 use convene_report::{Failure, Reason};
+use std::time::Duration;
+
+/// How long to wait for an agent that runs, but cannot be queried. If convene lacks its TLS files,
+/// it would never see a leader there.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the position that the volume's data must reach, if the rule applies.
 pub fn recorded_position(facts: &StartFacts<'_>) -> Option<LogPosition> {
@@ -58,15 +67,16 @@ pub(super) fn decide(facts: &StartFacts<'_>) -> Option<Decision> {
     }
     let obstacle = match other_pods(facts) {
         None => "the StatefulSet's other Pods cannot be listed".to_owned(),
-        Some(_) if is_covered_by_only_peer(facts) => return None,
+        Some(_) if quorum_to_complete(facts).is_some() => return None,
         Some(pods) => {
-            let pod = pods.into_iter().find(|pod| may_have_writes(facts, pod))?;
+            let holders = pods.into_iter().filter(|pod| may_have_writes(facts, pod));
+            let pod = holders.min_by_key(|pod| pod.is_running())?;
             format!("{} may have them, and {}", pod.name, pod.status)
         }
     };
     let message = format!(
-        "waiting until the cluster has a leader. {}. But {obstacle}. Start the other servers. If \
-         too few of them have their latest data, see docs/recovery.md#a-reverted-volume",
+        "waiting until the cluster has a leader. {}. But {obstacle}. Start any server that is \
+         down. If it cannot return, see docs/recovery.md#a-reverted-volume",
         describe(facts)?
     );
     Some(wait(Reason::VolumeOutdated, message))
@@ -74,7 +84,7 @@ pub(super) fn decide(facts: &StartFacts<'_>) -> Option<Decision> {
 
 /// Returns the warning for a start that accepts the loss of the writes.
 pub fn warning(facts: &StartFacts<'_>, start: StartPlan) -> Option<Failure> {
-    if start.archive || !is_reverted(facts) || is_covered_by_only_peer(facts) {
+    if start.archive || !is_reverted(facts) || is_only_loss_of_two(facts) {
         return None;
     }
     let message = format!(
@@ -106,26 +116,42 @@ fn other_pods<'a>(facts: &'a StartFacts<'_>) -> Option<Vec<&'a Peer>> {
     Some(discovery.peers.iter().filter(is_sibling).collect())
 }
 
-fn may_have_writes(facts: &StartFacts<'_>, pod: &Peer) -> bool {
+fn has_gone_back(facts: &StartFacts<'_>, pod: &Peer) -> bool {
     let marker = facts.marker.marker();
-    if marker.is_some_and(|marker| marker.reverted.contains(&pod.name)) {
-        return false;
-    }
+    marker.is_some_and(|marker| marker.reverted.contains(&pod.name))
+}
+
+fn may_have_writes(facts: &StartFacts<'_>, pod: &Peer) -> bool {
     match &pod.status {
+        _ if has_gone_back(facts, pod) => false,
         PeerStatus::InCluster(view) => {
             view.last_log.is_none() || view.last_log >= recorded_position(facts)
         }
         PeerStatus::Empty | PeerStatus::Uninitialized => false,
+        PeerStatus::Stalled(_) | PeerStatus::TlsFailed(_) => facts.waited < QUERY_TIMEOUT,
         _ => true,
     }
 }
 
-/// Whether the cluster has two servers, and the other one is running with the writes. That server
-/// needs this one's vote, and never votes for an older log.
-fn is_covered_by_only_peer(facts: &StartFacts<'_>) -> bool {
-    let is_pair = |view: &PeerView| view.raft_peers.len() == 2 && view.last_log.is_some();
-    matches!(
-        other_pods(facts).as_deref(),
-        Some([pod]) if pod.view().is_some_and(is_pair) && may_have_writes(facts, pod)
-    )
+/// Returns the view of a server with the lost writes, if every Pod that may have them is running,
+/// and this server's vote is needed for their quorum. Reverted servers take turns by name.
+fn quorum_to_complete<'a>(facts: &'a StartFacts<'_>) -> Option<&'a PeerView> {
+    let pods = other_pods(facts)?;
+    let holders = pods.iter().filter(|pod| may_have_writes(facts, pod));
+    let views: Vec<&PeerView> = holders
+        .map(|pod| pod.view().filter(|view| view.last_log.is_some()))
+        .collect::<Option<_>>()?;
+    let goes_first =
+        |pod: &&&Peer| pod.is_running() || has_gone_back(facts, pod) && *pod.name < *facts.pod_name;
+    let votes = pods.iter().filter(goes_first).count();
+    let view = views.into_iter().max_by_key(|view| view.last_log)?;
+    // A Raft peer outside the StatefulSet may have a newer log.
+    let are_all_known = view.raft_peers.len() <= 1 + pods.len();
+    (are_all_known && !is_majority(votes, view.possible_voters().len())).then_some(view)
+}
+
+/// Whether the other one of two servers has the writes. It has all of them, since both are needed
+/// for a quorum.
+fn is_only_loss_of_two(facts: &StartFacts<'_>) -> bool {
+    quorum_to_complete(facts).is_some_and(|view| view.raft_peers.len() == 2)
 }

@@ -4,7 +4,7 @@ use super::cause::ShutdownMode;
 use super::observation::PendingLeave;
 use crate::cluster::peers::Sibling;
 use crate::view::{Replicas, ServerAddrs};
-use convene_consul::Member;
+use convene_consul::{Member, RaftServer};
 use convene_kubernetes::pod;
 use convene_kubernetes::stateful_set::Ordinal;
 use std::collections::BTreeMap;
@@ -68,6 +68,25 @@ pub fn awaited_leaves(
         .iter()
         .filter_map(|it| it.peer.socket())
         .collect()
+}
+
+/// Describes those Raft peers that are live gossip `members`, for a server that may not read the Raft
+/// configuration. It could not remove the others, so it must not wait for them.
+pub fn peers_from_gossip(
+    peers: &ServerAddrs,
+    members: &BTreeMap<IpAddr, Member>,
+) -> Vec<RaftServer> {
+    let describe = |address: &SocketAddr| {
+        let member = members.get(&address.ip()).filter(|it| it.is_alive())?;
+        Some(RaftServer {
+            id: member.tags.get("id")?.clone(),
+            node: member.name.clone(),
+            address: address.to_string(),
+            leader: false,
+            voter: true,
+        })
+    };
+    peers.iter().filter_map(describe).collect()
 }
 
 /// Determines from the WAN pool's `members` whether one of `servers` is leaving.

@@ -140,7 +140,8 @@ fn two_reverted_volumes_do_not_outvote_a_current_one() {
             elected(2, &[1]),
         ];
         let world = assert_loses_write_only_under(StartRules::WithoutLogs, 3, &schedule);
-        assert!(!world.runs(1) && !world.runs(2));
+        assert!(!world.runs(2));
+        heal_cluster(world).unwrap();
     }
 }
 

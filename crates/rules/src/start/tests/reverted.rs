@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::cluster::marker::RecordedLog;
+use crate::start::commit::keeps_agent_state;
 use crate::start::reverted::{is_reverted, must_announce, warning};
 
 const RECORDED_UNIX: u64 = NOW_UNIX - 100;
@@ -91,6 +92,14 @@ fn reverted_data_is_archived_once_a_leader_has_removed_the_server() {
     assert!(listed.waits(Reason::PredecessorListed).is_some());
     let removed = || changed(|it| it.peers = two_peers_listing(&[0, 1]));
     removed().archives_and_starts(Rule::OldData);
+    let keeps_keyring = |scenario: StartScenario| {
+        scenario.with_facts(
+            |facts| matches!(decide(facts), Decision::Start(it) if keeps_agent_state(it, facts)),
+        )
+    };
+    let mut also_stale = removed();
+    marker(&mut also_stale).record_removal(THIS_SERVER);
+    assert!(keeps_keyring(removed()) && !keeps_keyring(also_stale));
     assert_eq!(outcome(removed()), Ok(None));
 }
 
@@ -102,7 +111,11 @@ fn without_a_leader_the_server_waits_only_while_another_pod_may_have_the_writes(
     let cases: &[(&str, Change, _)] = &[
         ("it is down", |_| (), waits),
         ("it is starting", |it| it.peers[0].status = PeerStatus::Starting, waits),
-        ("it has the writes", |it| it.peers[0] = running(0, Some((2, 9))), waits),
+        ("it has the writes, and a quorum", |it| it.peers = vec![running(0, Some((2, 9))), running(1, Some((2, 1)))], waits),
+        ("it has the writes, and another is down", |it| it.peers = vec![running(0, Some((2, 9))), podless_peer(1)], waits),
+        ("it cannot be queried", |it| (it.peers[0].status, it.waited) = (PeerStatus::Stalled(String::new()), 59), waits),
+        ("it cannot be queried for a minute", |it| (it.peers[0].status, it.waited) = (PeerStatus::Stalled(String::new()), 60), loses),
+        ("it has the writes, and needs this vote", |it| it.peers[0] = running(0, Some((2, 9))), loses),
         ("its log is unknown", |it| it.peers[0] = running(0, None), waits),
         ("the Pods are unknown", |it| (it.peers, it.replicas) = (vec![], None), waits),
         ("it lacks the writes", |it| it.peers[0] = running(0, Some((2, 8))), loses),
@@ -115,6 +128,21 @@ fn without_a_leader_the_server_waits_only_while_another_pod_may_have_the_writes(
         let mut scenario = changed(|it| it.peers[1].status = PeerStatus::Empty);
         change(&mut scenario);
         assert_eq!(outcome(scenario), *expected, "{case}");
+    }
+}
+
+#[test]
+fn only_the_first_of_two_reverted_servers_votes_for_the_current_one() {
+    for (other, expected) in [
+        (1, Err(Reason::VolumeOutdated)),
+        (3, Ok(Some(Reason::DataLost))),
+    ] {
+        let mut scenario = reverted();
+        scenario.peers = vec![running(0, Some((2, 9))), peer(other, PeerStatus::Starting)];
+        marker(&mut scenario)
+            .reverted
+            .insert(format!("consul-server-{other}"));
+        assert_eq!(outcome(scenario), expected, "{other}");
     }
 }
 
