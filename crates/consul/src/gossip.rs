@@ -255,7 +255,7 @@ impl GossipMember {
         matches!(self.state, MemberState::Alive | MemberState::Suspect)
     }
 
-    /// Converts the member to its HTTP API representation, without tags.
+    /// Converts the member to its HTTP API representation, with the node ID as its only tag.
     pub fn to_api_member(&self) -> Option<crate::Member> {
         Some(crate::Member {
             name: self.name.clone(),
@@ -267,7 +267,11 @@ impl GossipMember {
                 MemberState::Left => 3,
                 MemberState::Dead => 4,
             },
-            tags: [].into(),
+            tags: self
+                .node_id()
+                .map(|id| ("id".to_owned(), id))
+                .into_iter()
+                .collect(),
         })
     }
 

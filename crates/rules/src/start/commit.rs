@@ -1,8 +1,6 @@
 //! Decides what must be recorded before a start.
 
-use super::{
-    Decision, Rule, StartFacts, StartPlan, decide, inherits_vote, is_stale, reverted, wait,
-};
+use super::{Decision, Rule, StartFacts, StartPlan, decide, inherits_vote, reverted, wait};
 use crate::cluster::marker::MarkerStatus;
 use convene_report::Reason;
 
@@ -31,10 +29,10 @@ pub fn abandons_node_id(start: StartPlan, facts: &StartFacts<'_>) -> bool {
 
 /// Whether a server that gives up its Raft data keeps its gossip keyring, tokens and services, as it
 /// would with plain Consul. That is so if it only [abandons its node ID](abandons_node_id), or its
-/// volume was only [reverted]. Those of other stale data or another cluster must go.
+/// volume was [reverted] within the same cluster. Those of other stale data or another cluster must go.
 pub fn keeps_agent_state(start: StartPlan, facts: &StartFacts<'_>) -> bool {
     if start.archive {
-        start.rule == Rule::OldData && reverted::is_reverted(facts) && !is_stale(facts)
+        start.rule == Rule::OldData && reverted::is_reverted(facts)
     } else {
         abandons_node_id(start, facts) && facts.other_cluster_record.is_none()
     }

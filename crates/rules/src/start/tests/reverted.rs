@@ -97,9 +97,12 @@ fn reverted_data_is_archived_once_a_leader_has_removed_the_server() {
             |facts| matches!(decide(facts), Decision::Start(it) if keeps_agent_state(it, facts)),
         )
     };
-    let mut also_stale = removed();
-    marker(&mut also_stale).record_removal(THIS_SERVER);
-    assert!(keeps_keyring(removed()) && !keeps_keyring(also_stale));
+    // A peer may confirm the removal of the predecessor before this server starts.
+    let (mut confirmed, mut after_recovery) = (removed(), removed());
+    marker(&mut confirmed).record_removal(THIS_SERVER);
+    after_recovery.state.as_mut().unwrap().marker_id = Some("cluster".to_owned());
+    marker(&mut after_recovery).record_recovery("recovery", None);
+    assert!(keeps_keyring(removed()) && keeps_keyring(confirmed) && !keeps_keyring(after_recovery));
     assert_eq!(outcome(removed()), Ok(None));
 }
 
