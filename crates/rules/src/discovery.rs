@@ -236,6 +236,11 @@ impl Peer {
         }
     }
 
+    /// Whether the server has reported that it has no data. An agent without Raft peers has none.
+    pub fn is_empty(&self) -> bool {
+        matches!(self.status, PeerStatus::Empty | PeerStatus::Uninitialized)
+    }
+
     /// Whether the server's agent responded and does not belong to another cluster.
     pub fn is_running(&self) -> bool {
         matches!(

@@ -60,7 +60,7 @@ mod vote;
 
 use crate::cluster::ledger::VolumeRecord;
 use crate::cluster::marker::MarkerStatus;
-use crate::discovery::Discovery;
+use crate::discovery::{Discovery, Peer};
 use crate::volume::{PersistedState, STATE};
 use bootstrap::{bootstrap, must_defer_to_first_pod};
 use clap::ValueEnum;
@@ -557,7 +557,7 @@ pub fn inherited_node_id(start: StartPlan, facts: &StartFacts<'_>) -> Option<Str
 fn are_all_servers_empty(facts: &StartFacts<'_>) -> bool {
     facts.waited >= MARKER_TIMEOUT_IF_ALL_EMPTY
         && found_expected_servers(facts)
-        && facts.discovery.peers.iter().all(bootstrap::is_empty)
+        && facts.discovery.peers.iter().all(Peer::is_empty)
 }
 
 /// Whether discovery found at least as many servers as the user's `bootstrap_expect`.

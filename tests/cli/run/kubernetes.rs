@@ -281,6 +281,8 @@ fn only_one_server_takes_over_an_abandoned_lock() {
         server
             .fake_agent(RUN_UNTIL_SIGTERM)
             .set("CONSUL_HTTP_ADDR", &address);
+        // A fake agent never reports that it is empty, which the later Pods would wait for.
+        support::fake_agent::write_file(server, "convene/start-now", "");
         run_fake(server, &[]);
     }
     let peers: Vec<String> = servers

@@ -239,8 +239,8 @@ fn late_mounted_volume_keeps_its_writes() {
         start(server, &consul);
     }
     for server in [&second, &first] {
-        server.until("two NoLeader warnings", || {
-            (server.count("NoLeader") >= 2).then_some(())
+        server.until("two QuorumLost warnings", || {
+            (server.count("QuorumLost") >= 2).then_some(())
         });
     }
     assert!(last.leader().is_none());

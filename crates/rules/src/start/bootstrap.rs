@@ -27,11 +27,6 @@ pub(super) fn decide(facts: &StartFacts<'_>) -> Decision {
         .unwrap_or_else(|| bootstrap(facts))
 }
 
-/// Whether a peer has reported that it has no data. An agent without Raft peers has none.
-pub(super) fn is_empty(peer: &Peer) -> bool {
-    matches!(peer.status, PeerStatus::Empty | PeerStatus::Uninitialized)
-}
-
 /// Delays a server that has a per-Pod Service but no marker, without a timeout, until enough servers
 /// are empty to form a cluster. Such a server has its predecessor's address, so a lagging server
 /// that returns would get its vote. The wait costs nothing, because fewer servers cannot bootstrap.
@@ -55,10 +50,10 @@ fn wait_for_all_servers(facts: &StartFacts<'_>) -> Option<Decision> {
         return None;
     }
     let needed = facts.expect.servers()?.min(facts.discovery.replicas?) as usize;
-    if 1 + peers.iter().filter(|peer| is_empty(peer)).count() >= needed {
+    if 1 + peers.iter().filter(|peer| peer.is_empty()).count() >= needed {
         return None;
     }
-    let others: String = (peers.iter().filter(|peer| !is_empty(peer)))
+    let others: String = (peers.iter().filter(|peer| !peer.is_empty()))
         .map(|peer| format!(". {} {}", peer.name, peer.status))
         .collect();
     let message = format!(
@@ -90,9 +85,9 @@ fn wait_for_starting_servers(facts: &StartFacts<'_>) -> Option<Decision> {
     let has_sibling_with_data = siblings
         .peers
         .iter()
-        .any(|peer| peer.responds() && !is_empty(peer));
-    let are_most_empty = facts.discovery.completes_majority(size, is_empty)
-        || !has_sibling_with_data && siblings.completes_majority(size, is_empty);
+        .any(|peer| peer.responds() && !peer.is_empty());
+    let are_most_empty = facts.discovery.completes_majority(size, Peer::is_empty)
+        || !has_sibling_with_data && siblings.completes_majority(size, Peer::is_empty);
     let problem = match starting_peer {
         Some(peer) if facts.waited < STARTING_PEER_TIMEOUT => {
             format!("{} is starting with data", peer.name)

@@ -11,7 +11,7 @@
 //! A server that only joins, or that has [lost only its log](super::missing_log), never bootstraps,
 //! so it does not wait either.
 
-use super::{Decision, Rule, StartFacts, StartPlan, bootstrap, wait};
+use super::{Decision, Rule, StartFacts, StartPlan, wait};
 use crate::discovery::{Peer, PeerStatus};
 use convene_report::Reason;
 
@@ -57,6 +57,6 @@ pub(super) fn forced_start(facts: &StartFacts<'_>) -> Option<StartPlan> {
 /// Whether enough servers are empty to form a cluster without the first Pod.
 pub(super) fn can_form_without(facts: &StartFacts<'_>) -> bool {
     let peers = facts.discovery.peers.iter();
-    let empty_count = 1 + peers.filter(|peer| bootstrap::is_empty(peer)).count();
+    let empty_count = 1 + peers.filter(|peer| peer.is_empty()).count();
     (facts.expect.servers()).is_some_and(|expected| empty_count >= expected as usize)
 }

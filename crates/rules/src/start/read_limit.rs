@@ -13,8 +13,8 @@
 //! - if the setup has an [obstacle](convene_pod::read_limit::Obstacle), or the limit's file cannot
 //!   be written.
 
-use super::bootstrap::is_empty;
 use super::{Rule, StartFacts, StartPlan};
+use crate::discovery::Peer;
 
 /// Applies the default to the user's `setting`. Outside Kubernetes the limit is off, because no
 /// readiness steers callers away from the server, and some of them do not retry a refusal.
@@ -28,7 +28,7 @@ pub fn is_wanted(facts: &StartFacts<'_>, setting: Option<bool>) -> bool {
 pub fn may_have_log_to_apply(facts: &StartFacts<'_>, start: StartPlan) -> bool {
     let peers = &facts.discovery.peers;
     let are_all_empty =
-        |expected| 1 + peers.len() >= expected as usize && peers.iter().all(is_empty);
+        |expected| 1 + peers.len() >= expected as usize && peers.iter().all(Peer::is_empty);
     start.rule != Rule::Bootstrap
         || facts.has_unresolved_joins
         || !start.bootstrap_expect.is_some_and(are_all_empty)
