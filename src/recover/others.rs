@@ -174,9 +174,7 @@ impl PeerInspector<'_> {
             ClaimStatus::Deleted => OldVolume::Deleted,
             ClaimStatus::Exists(_) | ClaimStatus::Unknown => OldVolume::Unknown,
         };
-        let is_empty = peer.is_some_and(|peer| {
-            matches!(peer.status, PeerStatus::Uninitialized | PeerStatus::Empty)
-        });
+        let is_empty = peer.is_some_and(Peer::is_empty);
         let problem = match (peer.map(|peer| &peer.status), address) {
             (Some(PeerStatus::InCluster(view)), Some(address)) => {
                 return self.status_with_data(view, address).await;

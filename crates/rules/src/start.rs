@@ -676,7 +676,8 @@ fn is_stale_with(facts: &StartFacts<'_>, node_id: Option<&str>) -> bool {
         || !facts.volume.has_peers_json && facts.peer_on_old_claim.is_some()
 }
 
-/// Whether the marker proves that the data is stale. A copy on a new PVC only may be.
+/// Whether the marker proves that the data is stale. A copy on a new PVC does not count, because it
+/// may be current.
 fn is_superseded(facts: &StartFacts<'_>) -> bool {
     is_superseded_with(facts, facts.volume.node_id.as_deref())
 }

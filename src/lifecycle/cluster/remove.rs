@@ -85,13 +85,8 @@ async fn try_remove_predecessor(
     Ok(true)
 }
 
-/// Returns the Raft peers that were scaled out of the StatefulSet. Returns an empty list if convene
-/// lacks the permissions to check, and `None` if Kubernetes or the leader is unavailable.
-pub async fn scaled_down_peers(context: &Context, agent: &AgentClient) -> Option<Vec<Sibling>> {
-    scaled_down_among(context, agent.raft_configuration()).await
-}
-
-/// Like [`scaled_down_peers`], with the Raft peers that `servers` returns.
+/// Returns those of `servers` that were scaled out of the StatefulSet. Returns an empty list if
+/// convene lacks the permissions to check, and `None` if Kubernetes or the leader is unavailable.
 pub async fn scaled_down_among(
     context: &Context,
     servers: impl Future<Output = Result<Vec<RaftServer>, Error>>,
@@ -147,7 +142,9 @@ async fn configuration_with_retries(agent: &AgentClient) -> Result<Vec<RaftServe
 /// and would still count toward the quorum. A server that is in fact alive refutes its removal
 /// through gossip, and stays.
 pub async fn remove_scaled_down_peers(context: &Context, agent: &AgentClient) {
-    let servers = scaled_down_peers(context, agent).await.unwrap_or_default();
+    let servers = scaled_down_among(context, agent.raft_configuration())
+        .await
+        .unwrap_or_default();
     for Sibling { pod, peer } in servers {
         let pod = format!("{}-{}", pod.stateful_set, pod.number);
         if pod == context.config.pod_name() || reports_leader(agent, &peer).await {

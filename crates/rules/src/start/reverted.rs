@@ -3,9 +3,9 @@
 //! lacks them.
 //!
 //! A ready server records its last log position in the marker. Data that ends before that position
-//! is *reverted*. If there is a leader, it is stale like any other. Without one, the server waits
-//! while another Pod may have the lost writes. Otherwise it starts with a warning, so that all
-//! volumes can be reverted together.
+//! is *reverted*. If there is a leader, its Raft data is treated as stale. Without one, the server
+//! waits while another Pod may have the lost writes. Otherwise it starts with a warning, so that
+//! all volumes can be reverted together.
 //!
 //! If those Pods are all running, but too few to elect a leader, just enough reverted servers start
 //! to complete a quorum. A candidate then needs every vote, so the newest log wins.
@@ -84,7 +84,7 @@ pub(super) fn decide(facts: &StartFacts<'_>) -> Option<Decision> {
 
 /// Returns the warning for a start that accepts the loss of the writes.
 pub fn warning(facts: &StartFacts<'_>, start: StartPlan) -> Option<Failure> {
-    if start.archive || !is_reverted(facts) || is_only_loss_of_two(facts) {
+    if start.archive || !is_reverted(facts) || only_peer_has_all_writes(facts) {
         return None;
     }
     let message = format!(
@@ -116,14 +116,14 @@ fn other_pods<'a>(facts: &'a StartFacts<'_>) -> Option<Vec<&'a Peer>> {
     Some(discovery.peers.iter().filter(is_sibling).collect())
 }
 
-fn has_gone_back(facts: &StartFacts<'_>, pod: &Peer) -> bool {
+fn is_marked_reverted(facts: &StartFacts<'_>, pod: &Peer) -> bool {
     let marker = facts.marker.marker();
     marker.is_some_and(|marker| marker.reverted.contains(&pod.name))
 }
 
 fn may_have_writes(facts: &StartFacts<'_>, pod: &Peer) -> bool {
     match &pod.status {
-        _ if has_gone_back(facts, pod) => false,
+        _ if is_marked_reverted(facts, pod) => false,
         PeerStatus::InCluster(view) => {
             view.last_log.is_none() || view.last_log >= recorded_position(facts)
         }
@@ -141,8 +141,9 @@ fn quorum_to_complete<'a>(facts: &'a StartFacts<'_>) -> Option<&'a PeerView> {
     let views: Vec<&PeerView> = holders
         .map(|pod| pod.view().filter(|view| view.last_log.is_some()))
         .collect::<Option<_>>()?;
-    let goes_first =
-        |pod: &&&Peer| pod.is_running() || has_gone_back(facts, pod) && *pod.name < *facts.pod_name;
+    let goes_first = |pod: &&&Peer| {
+        pod.is_running() || is_marked_reverted(facts, pod) && *pod.name < *facts.pod_name
+    };
     let votes = pods.iter().filter(goes_first).count();
     let view = views.into_iter().max_by_key(|view| view.last_log)?;
     // A Raft peer outside the StatefulSet may have a newer log.
@@ -152,6 +153,6 @@ fn quorum_to_complete<'a>(facts: &'a StartFacts<'_>) -> Option<&'a PeerView> {
 
 /// Whether the other one of two servers has the writes. It has all of them, since both are needed
 /// for a quorum.
-fn is_only_loss_of_two(facts: &StartFacts<'_>) -> bool {
+fn only_peer_has_all_writes(facts: &StartFacts<'_>) -> bool {
     quorum_to_complete(facts).is_some_and(|view| view.raft_peers.len() == 2)
 }

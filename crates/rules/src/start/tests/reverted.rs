@@ -183,7 +183,7 @@ fn operator_can_start_reverted_data_unless_it_is_stale_too() {
 }
 
 #[test]
-fn server_tells_its_peers_once_that_it_has_gone_back() {
+fn server_tells_its_peers_once_that_it_was_reverted() {
     #[rustfmt::skip]
     let cases: &[(&str, Change, bool)] = &[
         ("reverted", |_| (), true),
