@@ -117,6 +117,27 @@ fn own_gate_does_not_wait_for_a_deleted_pod_that_the_agent_has_forgotten() {
     node.until_gate_is_open(OWN_POD);
 }
 
+/// An unready Pod would let a rollout replace all clients at once.
+#[test]
+fn own_gate_stays_open_without_a_leader() {
+    const OWN_POD: &str = "consul-client-1";
+    let has_leader = Arc::new(AtomicBool::new(true));
+    let leads = Arc::clone(&has_leader);
+    let mut node = node(move |request| {
+        (request.path.starts_with("/v1/health/") && !leads.load(Ordering::Relaxed))
+            .then(|| (500, json!("No cluster leader")))
+    });
+    let gates = json!([{"conditionType": "convene.dev/registered"}]);
+    let own_pod = json!({"spec": {"readinessGates": gates}});
+    node.kubernetes.apply(&format!("pods/{OWN_POD}"), own_pod);
+    node.start_sync();
+    node.until_gate_is_open(OWN_POD);
+    has_leader.store(false, Ordering::Relaxed);
+    node.web("web-1", true);
+    node.until_event("AgentUnavailable");
+    assert!(node.gate_is_open(OWN_POD) && !node.gate_is_open("web-1"));
+}
+
 #[test]
 fn errors_that_differ_only_in_the_local_port_share_one_event() {
     let calls = Arc::new(AtomicUsize::new(0));
@@ -169,16 +190,21 @@ fn failed_watch_is_logged_with_its_reason() {
     }
     // The client library adds no lines of its own.
     let log = node.sync.log();
-    let is_ours = |line: &Value| !line["reason"].is_null() || !line["service"].is_null();
+    let is_ours = |line: &Value| {
+        ["version", "reason", "service"]
+            .iter()
+            .any(|it| !line[it].is_null())
+    };
     assert!(log.iter().all(is_ours));
 }
 
 #[test]
 fn denied_watch_is_an_error_and_an_outage_keeps_the_checks_passing() {
-    for (status, reason, level) in [
-        (403, "KubernetesForbidden", "ERROR"),
-        (401, "KubernetesUnavailable", "ERROR"),
-        (503, "KubernetesUnavailable", "WARN"),
+    for (status, reason, level, next_status) in [
+        (403, "KubernetesForbidden", "ERROR", None),
+        // An API server that restarts without etcd.
+        (401, "KubernetesUnavailable", "ERROR", Some(503)),
+        (503, "KubernetesUnavailable", "WARN", Some(503)),
     ] {
         let updates = Arc::new(AtomicUsize::new(0));
         let seen = Arc::clone(&updates);
@@ -199,9 +225,10 @@ fn denied_watch_is_an_error_and_an_outage_keeps_the_checks_passing() {
         until_updated();
         node.kubernetes.fail("GET", "pods", status);
         assert_eq!(node.sync.until_logged(reason)["level"], level);
-        if level == "ERROR" {
-            // No Pod changes, so the end of the denial causes no event.
-            node.kubernetes.clear_failures();
+        // No Pod changes, so the end of a denial causes no event.
+        node.kubernetes.clear_failures();
+        if let Some(status) = next_status {
+            node.kubernetes.fail("GET", "pods", status);
         }
         until_updated();
     }

@@ -8,6 +8,7 @@
 pub mod annotations;
 pub mod changes;
 pub mod namespaces;
+mod pod_cache;
 
 use annotations::{PodServices, closed_gates, is_annotated, is_managed_by_sync, parse_services};
 use changes::{AcceptedServices, Rejection, Rejections, ServiceChange, changes, outdated};
@@ -18,11 +19,12 @@ use convene_kubernetes::events::{EventType, Events};
 use convene_report::log::LogRateLimiter;
 use convene_report::{Reason, error_chain};
 use futures_util::future::join_all;
-use futures_util::{FutureExt, Stream, StreamExt, TryStreamExt, stream};
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
-use kube::runtime::{WatchStreamExt, reflector, watcher};
+use kube::runtime::watcher;
 use namespaces::Namespaces;
+use pod_cache::{PodCache, is_denied, watch_status};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::pin::pin;
@@ -93,42 +95,39 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
 
     /// Keeps the agent's services in sync with the node's Pods. Never returns.
     pub async fn run(mut self) -> Infallible {
+        let mut cache = PodCache::default();
         loop {
-            self.reconcile_until_denied().await;
+            self.reconcile_until_denied(&mut cache).await;
             sleep(RESYNC_INTERVAL).await;
         }
     }
 
-    /// Lists and watches the node's Pods, and returns once the API denies that.
-    ///
-    /// The list then goes stale without limit, while the IP of a deleted Pod can go to another
-    /// workload. So no check is refreshed until a new list succeeds, and the TTLs apply. An outage
-    /// of the API is different: few Pods can change during it, and the last list stays in use.
-    async fn reconcile_until_denied(&mut self) {
-        let (pods, writer) = reflector::store();
+    /// Lists and watches the node's Pods, and returns once the API denies that. The caller must
+    /// list them again, because a resumed watch reports nothing until a Pod changes.
+    async fn reconcile_until_denied(&mut self, cache: &mut PodCache) {
         let node = self
             .own_pod
             .spec
             .as_ref()
             .and_then(|spec| spec.node_name.clone())
             .unwrap_or_default();
-        let mut events = pin!(self.kube.watch_pods(&node).reflect(writer).map_ok(drop));
+        let mut events = pin!(self.kube.watch_pods(&node));
         let mut next_reconcile = Instant::now();
         loop {
-            let batch = next_batch(&mut events, next_reconcile, MAX_BATCH_DURATION).await;
-            let has_initial_list = pods.wait_until_ready().now_or_never().is_some();
-            for result in batch {
+            for result in next_batch(&mut events, next_reconcile, MAX_BATCH_DURATION).await {
+                cache.record(&result, Instant::now());
                 match result {
-                    Ok(()) => self.last_progress = Instant::now(),
+                    Ok(_) => self.last_progress = Instant::now(),
                     Err(error) if is_denied(&error) => return self.log_denial(&error),
                     Err(error) => {
                         self.log_failure(watch_error_reason(&error), &error_chain(&error))
                     }
                 }
             }
-            // Reconciling before the initial list is complete would deregister the services of Pods
-            // that have not been listed yet.
-            let wait = if has_initial_list && !self.reconcile(&pods.state()).await {
+            // Without a usable list, no service is refreshed or deregistered, so the TTLs apply.
+            let wait = if let Some(pods) = cache.pods()
+                && !self.reconcile(&pods).await
+            {
                 // Back off in proportion to the time since the last success or change.
                 (self.last_progress.elapsed() / 4).clamp(MIN_BACKOFF, RESYNC_INTERVAL)
             } else {
@@ -428,8 +427,8 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
             error!(
                 reason = %watch_error_reason(error), error = error_chain(error),
                 "the Kubernetes API denies the watch on this node's Pods, so new Pods are not \
-                 registered, and all services become critical when their TTLs expire. Restore the \
-                 ServiceAccount, ClusterRole and ClusterRoleBinding of `convene sync`"
+                 registered. If this lasts, all services become critical when their TTLs expire: \
+                 restore the ServiceAccount, ClusterRole and ClusterRoleBinding of `convene sync`"
             );
         }
     }
@@ -465,24 +464,6 @@ async fn next_batch<T>(
 /// Whether the Pod would be Ready if not for its Consul readiness gate.
 fn is_waiting_for_gate((pod, pod_services): &&(&Pod, PodServices)) -> bool {
     pod_services.is_ready && !closed_gates(pod).is_empty()
-}
-
-/// The HTTP status with which the Kubernetes API rejected or ended a watch.
-fn watch_status(error: &watcher::Error) -> Option<u16> {
-    use kube::Error::Api;
-    use watcher::Error::{InitialListFailed, WatchError, WatchFailed, WatchStartFailed};
-    match error {
-        InitialListFailed(Api(status))
-        | WatchStartFailed(Api(status))
-        | WatchFailed(Api(status))
-        | WatchError(status) => Some(status.code),
-        _ => None,
-    }
-}
-
-/// Whether a watch failed for lack of a permission (403) or of a valid ServiceAccount (401).
-fn is_denied(error: &watcher::Error) -> bool {
-    matches!(watch_status(error), Some(401 | 403))
 }
 
 /// The reason to report for a failed watch.
