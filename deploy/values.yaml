@@ -65,6 +65,17 @@ fastFailover:
   enabled: false
 # The servers' grace period in seconds, at least 30. A shutdown takes only seconds, unless it has to wait for another server's restart.
 terminationGracePeriodSeconds: 120
+livenessProbe:
+  # Lets Kubernetes restart a server whose agent does not respond. A missing leader never fails this probe.
+  enabled: true
+  # The delay before the first probe, in seconds.
+  initialDelaySeconds: 0
+  # The interval between probes, in seconds.
+  periodSeconds: 10
+  # The timeout of each probe, in seconds.
+  timeoutSeconds: 5
+  # The number of consecutive failures before a restart. Raise it if the nodes can be starved of CPU, because Kubernetes may then restart all servers at once.
+  failureThreshold: 6
 
 # Labels of all objects and Pods.
 commonLabels: {}
@@ -168,6 +179,8 @@ client:
   priorityClassName: ""
   # The DaemonSet's update strategy. With `{type: OnDelete}`, a client is replaced only when you delete its Pod.
   updateStrategy: {}
+  # The clients' liveness probe, with the same keys and defaults as `livenessProbe`.
+  livenessProbe: {}
 sync:
   # Registers Pods that have convene's annotations in Consul. Requires `client.enabled` and `sync.namespaces`.
   enabled: false

@@ -86,7 +86,9 @@ spec:
             - {name: convene, containerPort: 8510}
           terminationMessagePolicy: FallbackToLogsOnError
           livenessProbe: {httpGet: {path: /live, port: 8510}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
-          readinessProbe: {httpGet: {path: /joined, port: 8510}, periodSeconds: 3, timeoutSeconds: 5}
+          # A rollout replaces all unready clients at once. So a client that has joined stays Ready
+          # for an hour without a leader.
+          readinessProbe: {httpGet: {path: /joined, port: 8510}, periodSeconds: 3, timeoutSeconds: 5, failureThreshold: 1200}
           volumeMounts:
             - {name: config, mountPath: /consul/config, readOnly: true}
             - {name: convene, mountPath: /convene, readOnly: true}

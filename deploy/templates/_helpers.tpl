@@ -132,6 +132,22 @@ securityContext:
 {{- end -}}
 
 {{- /*
+Returns an agent's liveness probe for these values. The defaults are repeated here for `helm upgrade
+--reuse-values`, which omits values that the installed chart lacks.
+*/ -}}
+{{- define "convene.livenessProbe" -}}
+{{- $defaults := dict "enabled" true "initialDelaySeconds" 0 "periodSeconds" 10 "timeoutSeconds" 5 "failureThreshold" 6 -}}
+{{- $probe := include "convene.merge" (list $defaults .) | fromYaml -}}
+{{- if $probe.enabled -}}
+livenessProbe: {httpGet: {path: /live, port: 8510}
+  {{- range $name := list "initialDelaySeconds" "periodSeconds" "timeoutSeconds" "failureThreshold" -}}
+    {{- with get $probe $name }}, {{ $name }}: {{ int . }}{{ end -}}
+  {{- end -}}
+}
+{{- end -}}
+{{- end -}}
+
+{{- /*
 Adds the requests that RESOURCES lack. The user has not chosen them, so they are capped at the
 limits. Arguments: `(list . RESOURCES REQUESTS)`.
 */ -}}

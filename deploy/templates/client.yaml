@@ -127,8 +127,10 @@ spec:
             - {name: http, containerPort: 8500, hostPort: 8500}
             {{- end }}
           terminationMessagePolicy: FallbackToLogsOnError
-          livenessProbe: {httpGet: {path: /live, port: 8510}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
-          readinessProbe: {httpGet: {path: /joined, port: 8510}, periodSeconds: 3, timeoutSeconds: 5}
+          {{- include "convene.livenessProbe" .Values.client.livenessProbe | nindent 10 }}
+          # A rollout replaces all unready clients at once. So a client that has joined stays Ready
+          # for an hour without a leader.
+          readinessProbe: {httpGet: {path: /joined, port: 8510}, periodSeconds: 3, timeoutSeconds: 5, failureThreshold: 1200}
           volumeMounts:
             - {name: config, mountPath: /consul/config, readOnly: true}
             - {name: convene, mountPath: /convene, readOnly: true}
@@ -176,7 +178,9 @@ spec:
         - name: kubernetes-api
           projected:
             sources:
-              - serviceAccountToken: {path: token}
+              # Kubernetes extends a token with exactly this lifetime to a year, so that it
+              # outlasts an etcd outage, during which no new token is issued.
+              - serviceAccountToken: {path: token, expirationSeconds: 3607}
               - configMap: {name: kube-root-ca.crt, items: [{key: ca.crt, path: ca.crt}]}
               - downwardAPI: {items: [{path: namespace, fieldRef: {fieldPath: metadata.namespace}}]}
         {{- end }}

@@ -141,7 +141,7 @@ spec:
             {{- end }}
           # If the agent fails, `kubectl describe pod` shows the tail of its log.
           terminationMessagePolicy: FallbackToLogsOnError
-          livenessProbe: {httpGet: {path: /live, port: 8510}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
+          {{- include "convene.livenessProbe" .Values.livenessProbe | nindent 10 }}
           # Since Kubernetes 1.37, a rollout replaces all unready servers at once. /serving
           # therefore keeps succeeding during an election, and the long timeout tolerates a stalled
           # disk.

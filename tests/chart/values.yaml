@@ -528,6 +528,22 @@ cases:
     object: StatefulSet consul-server
     field: /spec/template/spec/containers/0/env/2
     expected: {name: CONVENE_GRACE_PERIOD, value: 45s}
+  - values: {livenessProbe: {initialDelaySeconds: 30, failureThreshold: 1000000, successThreshold: 1}}
+    object: StatefulSet consul-server
+    field: /spec/template/spec/containers/0/livenessProbe
+    expected: {httpGet: {path: /live, port: 8510}, initialDelaySeconds: 30, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 1000000}
+  - values: {livenessProbe: {enabled: false}}
+    object: StatefulSet consul-server
+    field: /spec/template/spec/containers/0/livenessProbe
+    expected: null
+  - values: {livenessProbe: {enabled: false}, client: {enabled: true, livenessProbe: {periodSeconds: 20, timeoutSeconds: 15}}}
+    object: DaemonSet consul-client
+    field: /spec/template/spec/containers/0/livenessProbe
+    expected: {httpGet: {path: /live, port: 8510}, periodSeconds: 20, timeoutSeconds: 15, failureThreshold: 6}
+  - values: {client: {enabled: true}, sync: {enabled: true, namespaces: "*"}}
+    object: DaemonSet consul-client
+    field: /spec/template/spec/volumes/4/projected/sources/0/serviceAccountToken/expirationSeconds
+    expected: 3607
 
 # Mutually exclusive values, such as the security modes.
 bases:

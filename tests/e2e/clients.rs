@@ -86,6 +86,46 @@ fn all_clients_return_after_a_rollout_of_servers_and_clients() {
     servers.wait_for("clients that joined again", are_alive);
 }
 
+/// A DaemonSet replaces every outdated Pod that is not Ready, regardless of `maxUnavailable`.
+#[test]
+fn rollout_without_a_leader_stops_at_the_first_client() {
+    /// Kubernetes' default threshold is three.
+    const PROBE_FAILURES: u64 = 4;
+    let (servers, _) = TestNamespace::with_running_cluster(&[]);
+    apply_clients(&servers);
+    servers.wait_for_rollout("daemonset/consul-client");
+    let old = servers.pods(CLIENTS);
+    let failures = |client: &Value| -> u64 {
+        let uid = client["metadata"]["uid"].as_str().unwrap();
+        let selector = format!("--field-selector=involvedObject.uid={uid},reason=Unhealthy");
+        let events = servers.get(&format!("events {selector}"));
+        events.iter().filter_map(|it| it["count"].as_u64()).sum()
+    };
+    servers.kubectl("delete statefulset consul-server --cascade=foreground");
+    for client in &old {
+        let before = failures(client);
+        servers.wait_for("failed probes", || {
+            failures(client) >= before + PROBE_FAILURES
+        });
+    }
+
+    servers.kubectl("rollout restart daemonset consul-client");
+    let is_old = |pod: &Value| {
+        (old.iter()).any(|it| it["metadata"]["uid"] == pod["metadata"]["uid"])
+            && pod["metadata"]["deletionTimestamp"].is_null()
+    };
+    servers.wait_for("a new client that fails its probe", || {
+        (servers.pods(CLIENTS).iter()).any(|pod| {
+            pod["metadata"]["deletionTimestamp"].is_null() && !is_old(pod) && failures(pod) > 0
+        })
+    });
+    let clients = servers.pods(CLIENTS);
+    assert_eq!(clients.iter().filter(|pod| is_old(pod)).count(), 2);
+    assert!(clients.iter().all(|pod| is_ready(pod) == is_old(pod)));
+    servers.apply("server", json!([]));
+    servers.wait_for_rollout("daemonset/consul-client");
+}
+
 #[test]
 fn an_application_starts_once_its_agent_has_joined() {
     let servers = TestNamespace::new(&[]);

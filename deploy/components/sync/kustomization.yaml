@@ -46,6 +46,8 @@ patches:
           name: kubernetes-api
           projected:
             sources:
-              - serviceAccountToken: {path: token}
+              # Kubernetes extends a token with exactly this lifetime to a year, so that it
+              # outlasts an etcd outage, during which no new token is issued.
+              - serviceAccountToken: {path: token, expirationSeconds: 3607}
               - configMap: {name: kube-root-ca.crt, items: [{key: ca.crt, path: ca.crt}]}
               - downwardAPI: {items: [{path: namespace, fieldRef: {fieldPath: metadata.namespace}}]}
