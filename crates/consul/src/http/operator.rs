@@ -8,6 +8,9 @@ use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+/// How often to try a check-and-set that conflicts with other updates.
+const MAX_CAS_ATTEMPTS: usize = 3;
+
 impl AgentClient {
     /// Returns the leader's Raft configuration. Requires `operator:read`.
     pub async fn raft_configuration(&self) -> Result<Vec<RaftServer>, Error> {
@@ -50,23 +53,31 @@ impl AgentClient {
     /// updated through the API.
     pub async fn set_dead_server_cleanup(&self, is_enabled: bool) -> Result<bool, Error> {
         const PATH: &str = "/v1/operator/autopilot/configuration";
-        // Send back the whole config, because Consul resets omitted fields to their defaults.
-        let mut configuration: Map<String, Value> = self.get(PATH).await?;
-        if configuration.insert("CleanupDeadServers".to_owned(), Value::Bool(is_enabled))
-            == Some(Value::Bool(is_enabled))
-        {
-            return Ok(false);
+        for _ in 0..MAX_CAS_ATTEMPTS {
+            // Send back the whole config, because Consul resets omitted fields to their defaults.
+            let mut configuration: Map<String, Value> = self.get(PATH).await?;
+            if configuration.insert("CleanupDeadServers".to_owned(), Value::Bool(is_enabled))
+                == Some(Value::Bool(is_enabled))
+            {
+                return Ok(false);
+            }
+            // Check-and-set on this index, so that a concurrent update is not overwritten.
+            let modify_index = configuration
+                .get("ModifyIndex")
+                .and_then(Value::as_u64)
+                .unwrap_or_default();
+            let body = Value::Object(configuration).to_string();
+            let path = format!("{PATH}?cas={modify_index}");
+            // Consul reports a conflict with the status 200 and the body `false`.
+            let response = self.send(Method::PUT, &path, body, self.timeout()).await?;
+            if response.trim_ascii() == b"true" {
+                return Ok(true);
+            }
         }
-        // Check-and-set on this index, so that a concurrent update is not overwritten.
-        let modify_index = configuration
-            .get("ModifyIndex")
-            .and_then(Value::as_u64)
-            .unwrap_or_default();
-        let body = Value::Object(configuration).to_string();
-        let path = format!("{PATH}?cas={modify_index}");
-        self.send(Method::PUT, &path, body, self.timeout())
-            .await
-            .map(|_| true)
+        Err(Error::Unexpected {
+            url: self.display_url(&self.base_url()?, PATH),
+            reason: format!("the check-and-set failed {MAX_CAS_ATTEMPTS} times"),
+        })
     }
 
     /// Requests a snapshot of the local server's state, for `consul snapshot restore`. Requires
