@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::process::Command;
 use support::deadline::BoundedOutput;
 use support::http::MockRequest;
 use support::kubernetes::{Kubernetes, NAMESPACE};
@@ -85,7 +86,8 @@ fn path_prefix_in_the_api_server_url_is_kept() {
     let config = proxied.kubeconfig().replace(":6443", ":6443/clusters/one");
     fs::write(workstation.file("config"), config).unwrap();
     // Only `kubectl` accepts this list.
-    use_files(&mut workstation, &["missing", "config"]);
+    fs::write(workstation.file("no-context"), "current-context: \"\"\n").unwrap();
+    use_files(&mut workstation, &["no-context", "config"]);
     assert_reaches(&workstation);
 }
 
@@ -95,6 +97,50 @@ fn kubeconfig_is_read_without_kubectl() {
     let empty = workstation.data.display().to_string();
     workstation.set("PATH", &empty);
     assert_reaches(&workstation);
+}
+
+#[test]
+fn missing_kubeconfig_is_skipped_without_kubectl() {
+    let (mut workstation, _) = workstation();
+    use_files(&mut workstation, &["missing", "config"]);
+    workstation.set("PATH", "");
+    assert_reaches(&workstation);
+}
+
+/// The Pod has a made-up ServiceAccount in a mount namespace of its own.
+#[test]
+#[ignore = "needs unshare, openssl"]
+fn pods_own_cluster_is_used_only_without_a_kubeconfig() {
+    const IN_POD: &str = r#"mount -t tmpfs none /run
+        mkdir -p /var/run/secrets/kubernetes.io/serviceaccount
+        cd /var/run/secrets/kubernetes.io/serviceaccount
+        touch token; printf own >namespace
+        openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=ca -keyout ca.key -out ca.crt
+        PATH= exec "$0" doctor"#;
+    let stale = "{current-context: gone, clusters: [{name: a, cluster: {server: 'https://a'}}]}";
+    for (content, uses_own_cluster) in [
+        (None, true),
+        (Some(""), true),
+        (Some(stale), false),
+        (Some("{damaged"), false),
+    ] {
+        let pod = LocalServer::new("toolbox");
+        if let Some(content) = content {
+            fs::write(pod.file("config"), content).unwrap();
+        }
+        let own_api = new_ip().to_string();
+        let output = Command::new("unshare")
+            .args(["--mount", "sh", "-ec", IN_POD])
+            .arg(support::command::convene())
+            .env("KUBECONFIG", pod.file("config"))
+            .env("KUBERNETES_SERVICE_HOST", &own_api)
+            .env("KUBERNETES_SERVICE_PORT", "6443")
+            .bounded_output()
+            .unwrap();
+        assert_eq!(output.status.code(), Some(69), "{output:?}");
+        let has_tried = String::from_utf8_lossy(&output.stderr).contains(&own_api);
+        assert_eq!(has_tried, uses_own_cluster, "{content:?}: {output:?}");
+    }
 }
 
 #[test]

@@ -34,13 +34,14 @@ pub enum CredentialPlugins {
 
 impl Kube {
     /// Creates a client from the kubeconfig and context that these kubectl flags select. If neither
-    /// flag is set, uses the default kubeconfig, and falls back to this Pod's ServiceAccount.
+    /// flag is set, uses the default kubeconfig, or without one this Pod's ServiceAccount.
     pub async fn for_cli(
         kubeconfig: Option<&Path>,
         context: Option<&str>,
         plugins: CredentialPlugins,
     ) -> Result<Self, Error> {
-        let (config, context) = if kubeconfig.is_some() || context.is_some() {
+        let has_flags = kubeconfig.is_some() || context.is_some();
+        let (config, context) = if has_flags || !config::is_kubeconfig_empty() {
             config::from_kubeconfig(kubeconfig, context)
                 .await
                 .map_err(Error::NoAccess)?

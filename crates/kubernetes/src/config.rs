@@ -7,7 +7,7 @@ use crate::Error;
 use convene_report::error_chain;
 use kube::Config;
 use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 const SERVICE_ACCOUNT_TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
 
@@ -38,6 +38,12 @@ pub async fn infer() -> Result<(Config, Option<String>), Error> {
     Ok((config, context))
 }
 
+/// Whether the default kubeconfig is missing or has no cluster. Only then does kubectl use the
+/// cluster that it runs in.
+pub fn is_kubeconfig_empty() -> bool {
+    default_kubeconfig().is_ok_and(|file| file.clusters.is_empty())
+}
+
 /// Loads the configuration that kubectl's `--kubeconfig` and `--context` select. Also returns the
 /// name of the context.
 pub async fn from_kubeconfig(
@@ -46,6 +52,12 @@ pub async fn from_kubeconfig(
 ) -> Result<(Config, Option<String>), String> {
     let file = path.map_or_else(default_kubeconfig, Kubeconfig::read_from);
     let file = file.map_err(describe)?;
+    if file.clusters.is_empty() {
+        let files = path.map_or_else(default_files, |path| vec![path.to_owned()]);
+        return Err(format!(
+            "found no cluster in the kubeconfig files {files:?}"
+        ));
+    }
     let options = KubeConfigOptions {
         context: context.map(str::to_owned).or(file.current_context.clone()),
         ..KubeConfigOptions::default()
@@ -69,12 +81,21 @@ fn describe(error: KubeconfigError) -> String {
     }
 }
 
-fn default_kubeconfig() -> Result<Kubeconfig, KubeconfigError> {
-    if let Some(merged) = Kubeconfig::from_env()? {
-        return Ok(merged);
+/// Returns the files in `KUBECONFIG`, or else `~/.kube/config`.
+fn default_files() -> Vec<PathBuf> {
+    let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
+    match variable("KUBECONFIG") {
+        Some(list) => Vec::from_iter(std::env::split_paths(&list)),
+        None => Vec::from_iter(variable("HOME").map(|home| Path::new(&home).join(".kube/config"))),
     }
-    let home = std::env::var_os("HOME")
-        .filter(|home| !home.is_empty())
-        .ok_or(KubeconfigError::FindPath)?;
-    Kubeconfig::read_from(Path::new(&home).join(".kube/config"))
+}
+
+/// Merges the default files. Like kubectl, it skips those that are missing.
+fn default_kubeconfig() -> Result<Kubeconfig, KubeconfigError> {
+    default_files()
+        .iter()
+        .filter(|file| file.exists())
+        .try_fold(Kubeconfig::default(), |merged, file| {
+            merged.merge(Kubeconfig::read_from(file)?)
+        })
 }

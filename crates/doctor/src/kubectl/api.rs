@@ -45,6 +45,8 @@ pub async fn connect(kubeconfig: Option<&Path>, context: Option<&str>) -> Result
     };
     let direct_result = Kube::for_cli(kubeconfig, context, kuberc::credential_plugins()).await;
     match (direct_result, proxy_result) {
+        // A `kubectl` such as that of K3s has a kubeconfig of its own.
+        (Ok(direct), Ok(proxied)) if direct.context != proxied.context => Ok(proxied),
         // If only the proxy is available, use it although the API was unreachable through it: the
         // first request will report the cause.
         (Ok(kube), _) | (Err(_), Ok(kube)) => Ok(kube),
