@@ -61,7 +61,8 @@ fn read(file: &Path) -> Result<String, Error> {
              truncated it: write the output to another file",
         ));
     }
-    Ok(text.into_owned())
+    // Concatenated files have a byte order mark each.
+    Ok(text.replace("\n\u{feff}", "\n"))
 }
 
 fn open(file: &Path) -> Result<Box<dyn Read>, Error> {

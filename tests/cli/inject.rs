@@ -59,6 +59,8 @@ fn command_prints_the_whole_manifest_or_nothing() {
             (64, String::new())
         );
     }
+    let concatenated = format!("# first\n---\n{marked}");
+    assert_eq!(run_inject(concatenated.as_bytes()).0, 0);
     let latin1 = [b"# caf\xe9\n", manifest.as_bytes()].concat();
     assert_eq!(run_inject(&latin1), (64, String::new()));
     let refused = manifest.replace(":1.22.6", ":1.8");

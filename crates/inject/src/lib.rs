@@ -35,6 +35,7 @@ use convene_report::Failure;
 use convene_report::terminal::fitted;
 use documents::Manifest;
 use plan::Plan;
+use read::joins::ServerJoins;
 use read::{Servers, may_run_servers};
 use rollouts::Rollout;
 use serde_json::Value;
@@ -78,6 +79,7 @@ fn transform(text: &str, image: &str, options: &Options) -> Result<Injected, Fai
     let mut manifest = Manifest::read(text)?;
     let input: Vec<Value> = manifest.objects().cloned().collect();
     let config_maps = ConfigMaps::of(&input);
+    let joins = ServerJoins::all(&input, &config_maps);
     let (mut report, mut summaries, mut rollouts) = (Vec::new(), Vec::new(), Vec::new());
     let mut steps = Vec::new();
     // Iterate in reverse, because inserting objects before a StatefulSet shifts later positions.
@@ -98,7 +100,7 @@ fn transform(text: &str, image: &str, options: &Options) -> Result<Injected, Fai
             ));
             continue;
         };
-        let plan = Plan::new(&servers, options, image)?;
+        let plan = Plan::new(&servers, &joins, options, image)?;
         let applied = apply::apply(&plan, &mut manifest, position);
         let output: Vec<Value> = manifest.objects().cloned().collect();
         let checked = check::check(&applied.set, &output, options)?;

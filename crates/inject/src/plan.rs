@@ -16,6 +16,7 @@ use crate::options::Options;
 use crate::read::Servers;
 use crate::read::address::{advertised_service, fixed_address};
 use crate::read::config::probe_port;
+use crate::read::joins::{ServerJoins, services_that_peers_need};
 use crate::read::placement::{PROBE_PORT_VAR, Placement};
 use crate::read::rbac::custom_account;
 use crate::steps::Step;
@@ -65,6 +66,8 @@ pub struct Plan {
     pub disables_read_limit: bool,
     /// The headless Service for which a start script may wait.
     pub awaited_service: Option<String>,
+    /// The headless Services through which the rest of a new cluster joins these servers.
+    pub joined_services: Vec<String>,
     /// The user's Service whose ClusterIP the agent advertises.
     pub advertised_service: Option<String>,
     /// Whether the agent's config sets an address, which convene then does not replace.
@@ -82,7 +85,12 @@ pub struct Plan {
 }
 
 impl Plan {
-    pub fn new(servers: &Servers, options: &Options, image: &str) -> Result<Self, Failure> {
+    pub fn new(
+        servers: &Servers,
+        joins: &[ServerJoins],
+        options: &Options,
+        image: &str,
+    ) -> Result<Self, Failure> {
         validate(servers)?;
         if !options.lose_data {
             reject_data_loss(servers)?;
@@ -137,6 +145,7 @@ impl Plan {
             declines_services: no_services.is_some_and(|it| it.must_be_recorded()),
             disables_read_limit: seed_container.is_some(),
             awaited_service: service.filter(|name| may_wait_for_dns(agent, name)),
+            joined_services: services_that_peers_need(servers, joins),
             advertised_service: advertised_service(servers).map(|it| name(it).to_owned()),
             has_fixed_address: fixed_address(agent).is_some(),
             companions: companions::objects(servers, &builder, failover, has_services)?,

@@ -3,6 +3,7 @@
 
 pub mod address;
 pub mod config;
+pub mod joins;
 pub mod leader_script;
 pub mod placement;
 pub mod rbac;
@@ -208,6 +209,13 @@ impl<'a> Servers<'a> {
         let mut pods = self.pod_names().take(self.replicas().max(1));
         selector.is_object()
             && pods.any(|pod| selects_pod(&typed(selector), &self.objects.spec, &pod))
+    }
+
+    /// Whether a Service selects at least one server.
+    pub fn is_behind(&self, service: &Value) -> bool {
+        let labels = &service["spec"]["selector"];
+        labels.as_object().is_some_and(|labels| !labels.is_empty())
+            && self.has_pod_matching(&json!({ "matchLabels": labels }))
     }
 
     /// Returns the ConfigMaps in the manifest that the Pod refers to.

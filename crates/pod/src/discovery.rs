@@ -82,6 +82,19 @@ pub fn is_pod_of(stateful_set: &str, name: &str) -> bool {
         .is_some_and(|(set, ordinal)| set == stateful_set && ordinal.parse::<u32>().is_ok())
 }
 
+/// Returns the labels of `[POD.]SERVICE[.NAMESPACE…][:PORT]`, starting at the Service. It skips the
+/// `_port._protocol` of an SRV name, and a Pod of this StatefulSet, whose ordinal may be a variable.
+pub fn service_labels<'a>(host: &'a str, stateful_set: &str) -> impl Iterator<Item = &'a str> {
+    let name = host.split_once(':').map_or(host, |(name, _)| name);
+    name.split('.').skip_while(move |label| {
+        label.starts_with('_')
+            || is_pod_of(stateful_set, label)
+            || label
+                .strip_prefix(stateful_set)
+                .is_some_and(|rest| rest.starts_with("-$"))
+    })
+}
+
 /// A Service through which the servers find each other.
 pub struct DiscoveryService {
     pub name: String,
@@ -107,11 +120,7 @@ impl DiscoveryService {
             // Cloud auto-join strings and Pod selectors contain no hostnames.
             .filter(|it| !it.contains('=') && !matches!(it.parse(), Ok(Source::Pods(_))))
             .flat_map(|source| hosts(source))
-            // A name is `[POD.]SERVICE[.NAMESPACE…]`, after the `_port._protocol` of an SRV name.
-            .filter_map(|name| {
-                name.split(['.', ':'])
-                    .find(|label| !label.starts_with('_') && !is_pod_of(set_name, label))
-            })
+            .filter_map(|host| service_labels(host, set_name).next())
             // A Service that selects other Pods may belong to another StatefulSet of the cluster.
             .find(|name| {
                 governing_service == Some(*name)

@@ -33,7 +33,7 @@ pub use data::{DataVolumes, MountedVolume, data_container, pvc_for_directory};
 pub use image::Image;
 pub use leave::Leave;
 pub use probes::ProbeKind;
-pub use stateful_set::{is_hashicorps_chart, starts_in_parallel};
+pub use stateful_set::{MIN_COVERED_REPLICAS, is_hashicorps_chart, starts_in_parallel};
 
 #[cfg(test)]
 mod tests;

@@ -3,6 +3,9 @@
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
+/// The Role and the per-Pod Services cover at least this many replicas, to allow scaling up.
+pub const MIN_COVERED_REPLICAS: usize = 5;
+
 /// Whether Kubernetes creates each Pod without waiting for the previous one to be ready.
 pub fn starts_in_parallel(spec: &StatefulSetSpec) -> bool {
     spec.pod_management_policy.as_deref() == Some("Parallel")

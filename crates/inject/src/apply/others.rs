@@ -66,6 +66,12 @@ fn reason_to_publish_unready_pods(
              ready only if its peers can reach it. The Service now also routes to unready servers",
         );
     }
+    if plan.joined_services.iter().any(|it| it == name(object)) {
+        return Some(
+            "with publishNotReadyAddresses, since other servers join through it, and these servers \
+             cannot become ready without them. DNS now also returns unready and terminating Pods",
+        );
+    }
     let is_awaited = plan.awaited_service.as_deref() == Some(name(object));
     (is_awaited && object["spec"]["clusterIP"] == "None").then_some(
         "with publishNotReadyAddresses, since a start script may wait for a server's DNS name. DNS \

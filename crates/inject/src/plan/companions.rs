@@ -80,7 +80,8 @@ pub(super) fn objects(
                 "the Service {} is named after a server's Pod, and `inject` does not take \
                  over your own per-Pod Services. Keep them, since the servers may advertise \
                  their addresses, and add convene manually: \
-                 docs/reference/inject.md#wire-it-by-hand",
+                 docs/reference/inject.md#wire-it-by-hand. If it lacks the server RPC port, \
+                 rename it instead",
                 name(service)
             ),
         )),

@@ -4,7 +4,7 @@ use super::Servers;
 use crate::typed::typed;
 use convene_pod::Agent;
 use convene_pod::discovery::cluster_ips;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::net::IpAddr;
 
 /// An advertised address that is evidently not the Pod's.
@@ -30,10 +30,7 @@ pub fn advertised_service<'a>(servers: &Servers<'a>) -> Option<&'a Value> {
     let Some(FixedAddress::Literal(ip)) = fixed_address(&servers.agent) else {
         return None;
     };
-    servers.siblings("Service").find(|object| {
-        let labels = &object["spec"]["selector"];
-        cluster_ips(&typed(object)).contains(&ip)
-            && labels.as_object().is_some_and(|labels| !labels.is_empty())
-            && servers.has_pod_matching(&json!({ "matchLabels": labels }))
-    })
+    servers
+        .siblings("Service")
+        .find(|object| cluster_ips(&typed(object)).contains(&ip) && servers.is_behind(object))
 }

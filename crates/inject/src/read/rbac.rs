@@ -5,10 +5,8 @@ use super::config::discovers_by_selector;
 use crate::objects::shared_name;
 use crate::values::{items, may_share_namespace, name, references, strings};
 use convene_kubernetes::stateful_set::marker_name;
+use convene_pod::MIN_COVERED_REPLICAS;
 use serde_json::Value;
-
-/// The Role and the per-Pod Services cover at least this many replicas, to allow scaling up.
-const MIN_COVERED_REPLICAS: usize = 5;
 
 /// Returns the Pods' ServiceAccount, unless that is `default`.
 pub fn custom_account<'a>(servers: &'a Servers) -> Option<&'a str> {

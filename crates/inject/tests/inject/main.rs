@@ -17,6 +17,7 @@ mod failover;
 mod formatting;
 mod hazards;
 mod inert_words;
+mod joins;
 mod labels;
 mod mistakes;
 mod options;

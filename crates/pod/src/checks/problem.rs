@@ -82,6 +82,7 @@ pub enum Problem {
     ServerNotInRole,
     ServerPortClosed,
     ServerService,
+    ServiceNamedAfterPod,
     ServiceNotAdvertised,
     Sidecar,
     SidecarNotStopped,
