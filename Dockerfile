@@ -9,20 +9,32 @@
 
 ARG CONSUL=docker.io/hashicorp/consul:1.22.6
 
-FROM docker.io/library/rust:1.100-slim-bookworm AS build
+FROM docker.io/library/rust:1.100-slim-bookworm AS toolchain
+
+# Separates the commit from the source, so that a new commit alone recompiles nothing.
+FROM toolchain AS source
+WORKDIR /source
+COPY . .
+# Needed only if the context lacks these files of git: in a worktree, with reftable, or from a URL.
+ARG COMMIT
+RUN ref=$(sed -n 's/^ref: //p' .git/HEAD 2>/dev/null); \
+    { echo "$COMMIT"; cat ".git/${ref:-HEAD}"; grep " $ref\$" .git/packed-refs; } 2>/dev/null | \
+      grep -om1 '^[0-9a-f]\{8\}' >/commit; \
+    rm -rf .git
+
+FROM toolchain AS build
 # cargo-auditable embeds the dependency list in the binary, for the SBOM and vulnerability scanners.
 # It does little work, so optimizing it would only lengthen the build.
 RUN cargo install --locked --debug cargo-auditable@0.7.8
 WORKDIR /build
-COPY . .
+COPY --from=source /source .
 # The cache mounts keep the compiled dependencies between builds. They are locked because cargo's
 # own lock file is outside them, so builds for two platforms would otherwise race.
 # `touch` forces our crates to be rebuilt: copied files can be older than the cached artifacts.
 RUN --mount=type=cache,sharing=locked,target=/usr/local/cargo/registry --mount=type=cache,sharing=locked,target=/build/target \
-    target=$(rustc -vV | sed -n 's/^host: //p') && touch src/lib.rs src/main.rs crates/*/src/lib.rs && \
+    target=$(rustc -vV | sed -n 's/^host: //p') && touch build.rs src/lib.rs src/main.rs crates/*/src/lib.rs && \
     cargo auditable build --config /build/.cargo/static.toml --release --locked --bin convene --target "$target" && \
-    mkdir -p /consul/usr/local/bin && cp "target/$target/release/convene" /convene && cp /convene /consul/usr/local/bin/ && \
-    ln -s convene /consul/usr/local/bin/docker-entrypoint.sh
+    cp "target/$target/release/convene" /convene
 # An image that you distribute must include the dependencies' license notices. They are opt-in,
 # because cargo-about takes minutes to compile.
 ARG NOTICES=false
@@ -32,6 +44,13 @@ RUN mkdir /licenses && cp LICENSE /licenses/ && \
       cargo about generate --locked --fail --config .github/notices/about.toml \
         --output-file /licenses/THIRD-PARTY-NOTICES .github/notices/about.hbs; \
     fi
+# Writes the commit over the placeholder in src/version.rs.
+COPY --from=source /commit /commit
+RUN commit=$(cat /commit) && \
+    if [ -n "$commit" ]; then LC_ALL=C sed -i "s/(no commit known)/(commit $commit)/g" /convene; fi && \
+    /convene version | grep "$commit" && \
+    mkdir -p /consul/usr/local/bin && cp /convene /consul/usr/local/bin/ && \
+    ln -s convene /consul/usr/local/bin/docker-entrypoint.sh
 
 FROM ${CONSUL} AS original
 

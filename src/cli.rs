@@ -14,6 +14,7 @@ pub use usage_error::UsageError;
 
 use crate::lifecycle::monitor::queries::Probe;
 use crate::settings::args::{DiscoveryArgs, ShutdownArgs, StartArgs};
+use crate::version::VERSION;
 use clap::builder::Resettable;
 use clap::parser::ValueSource;
 use clap::{ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
@@ -37,7 +38,7 @@ Other environment variables:
 
 /// Starts and stops Consul servers on Kubernetes without losing their quorum.
 #[derive(Debug, Parser)]
-#[command(name = "convene", version, max_term_width = 110, after_long_help = ENV_VARS_HELP)]
+#[command(name = "convene", version = VERSION.as_str(), max_term_width = 110, after_long_help = ENV_VARS_HELP)]
 pub struct Cli {
     #[command(subcommand)]
     pub command: Command,

@@ -78,6 +78,16 @@ fn needs_linux(command: &Command) -> bool {
     }
 }
 
+/// Whether a command is the main process of a container whose log an operator reads.
+pub fn is_main_process(command: &Command) -> bool {
+    match command {
+        Command::Run(_) | Command::Init(_) => true,
+        #[cfg(feature = "controllers")]
+        Command::Sync(_) | Command::Secrets(_) => true,
+        _ => false,
+    }
+}
+
 /// Whether a command starts an agent with `log_json` enabled.
 pub fn logs_json(command: &Command) -> bool {
     let (Command::Run(RunArgs { command, .. }) | Command::Init(InitArgs { command, .. })) = command

@@ -6,6 +6,7 @@
 //! ARCHITECTURE.md in the repository explains the crates, the invariants and the reading order. The
 //! modules below are layered: each imports only from its own group and the groups above it.
 
+pub mod version;
 mod volume;
 
 mod settings;

@@ -4,6 +4,7 @@ use clap::builder::styling::{AnsiColor, Style};
 use clap::error::ErrorKind;
 use convene::cli::{self, Audience, Command, UsageError};
 use convene::commands;
+use convene::version::VERSION;
 use convene_report::log::{self, LogFormat};
 use convene_report::terminal::fitted;
 use convene_report::{Code, Failure, Reason};
@@ -11,7 +12,7 @@ use std::ffi::OsString;
 use std::io::{IsTerminal, Write};
 use std::mem::ManuallyDrop;
 use std::process::ExitCode;
-use tracing::{error, warn};
+use tracing::{error, info, warn};
 
 /// The file from which the kubelet reads a container's termination message.
 const TERMINATION_LOG: &str = "/dev/termination-log";
@@ -53,6 +54,9 @@ fn main() -> ExitCode {
         log::write_in_background();
     }
     let _flush = FlushLog;
+    if commands::is_main_process(&cli.command) {
+        info!(version = *VERSION, "starting convene");
+    }
     for name in cli::unknown_variables() {
         warn!(
             reason = %Reason::ConfigurationUnclear,

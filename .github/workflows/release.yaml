@@ -53,7 +53,9 @@ jobs:
       output: image
       push: ${{ github.event_name == 'push' }}
       sbom: true
-      build-args: NOTICES=true
+      build-args: |
+        NOTICES=true
+        COMMIT=${{ github.sha }}
       platforms: linux/amd64,linux/arm64
       target: ${{ matrix.target }}
       meta-images: ghcr.io/${{ github.repository_owner }}/${{ matrix.image }}
@@ -120,7 +122,7 @@ jobs:
         run: |
           image=ghcr.io/${OWNER,,}/convene
           CANDIDATE=$image:candidate-$GITHUB_SHA .github/package dist "$VERSION" "$URL" "$image:$VERSION" amd64 arm64
-          test "$(dist/linux-amd64/convene --version)" = "convene $VERSION"
+          test "$(dist/linux-amd64/convene --version)" = "convene $VERSION (commit ${GITHUB_SHA:0:8})"
       - run: grep -q '^tokio ' dist/linux-amd64/THIRD-PARTY-NOTICES
       - uses: actions/attest@1e69f48acb82d1966a394da916b4c1698aa569d6 # v4.2.2
         if: github.event_name == 'push'

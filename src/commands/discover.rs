@@ -8,6 +8,7 @@ use crate::cli::{DiscoverArgs, Output};
 use crate::lifecycle::context::Context;
 use crate::lifecycle::kubernetes::KubeApi;
 use crate::lifecycle::peers::{self, Search};
+use crate::version::VERSION;
 use crate::volume::DataDir;
 use convene_kubernetes::Kube;
 use convene_network::dns::Dns;
@@ -80,6 +81,7 @@ pub(super) async fn discover(args: &DiscoverArgs) -> Result<ExitCode, Failure> {
                 "hints": hints,
                 "problems": problems,
                 "denied": denied,
+                "convene_version": *VERSION,
             });
             print_line!("{report:#}");
         }

@@ -3,6 +3,7 @@
 
 use crate::cli::Output;
 use crate::cli::tools::{ClusterArgs, DoctorArgs};
+use crate::version::VERSION;
 use convene_doctor::checks::examine;
 use convene_doctor::collect::{Collector, Target};
 use convene_doctor::show;
@@ -25,8 +26,8 @@ pub(super) async fn doctor(args: &DoctorArgs) -> Result<ExitCode, Failure> {
     let view = collector.collect_all().await?;
     let report = examine(&view);
     match args.output {
-        Output::Table => print_line!("{}", show::report(&view, &report)),
-        Output::Json => print_line!("{:#}", show::report_json(&view, &report)),
+        Output::Table => print_line!("{}", show::report(&view, &report, &VERSION)),
+        Output::Json => print_line!("{:#}", show::report_json(&view, &report, &VERSION)),
     }
     Ok(super::exit_code(report.findings.is_empty()))
 }

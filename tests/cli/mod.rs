@@ -1,5 +1,6 @@
 //! Tests that run the `convene` binary against fake agents and mock servers. They need no Consul.
 
+mod autopilot;
 mod check;
 mod credentials;
 mod deadline;
@@ -29,4 +30,5 @@ mod shutdown;
 mod symlinks;
 mod sync;
 mod usage;
+mod version;
 mod wiring;

@@ -16,6 +16,7 @@ fn release_archive_works_as_a_kubectl_plugin() {
         mkdir installed
         tar -C installed -xzf dist/convene-0.1.0-linux-amd64.tar.gz
         cmp installed/LICENSE "$ROOT/LICENSE"
+        installed/convene version | grep -E '\(commit [0-9a-f]{8}\)$'
     "#;
     let mut bash = Command::new("bash");
     bash.args(["-ec", release])

@@ -2,6 +2,7 @@
 
 use reqwest::Method;
 use support::command::variable;
+use support::namespace::doc_commands::block;
 use support::namespace::{SERVERS, TestNamespace, address};
 use support::whole_state::Acls;
 
@@ -76,6 +77,16 @@ fn migration_guide_adds_convene_to_a_custom_statefulset() {
     let before = servers.wait_for_cluster(3);
 
     let state = servers.store_whole_state(Acls::Off);
+    for (role, is_allowed) in [("edit", false), ("admin", true)] {
+        servers.kubectl(&format!(
+            "create rolebinding {role} --clusterrole={role} --user={role}"
+        ));
+        let check = block("statefulset.md", "Before you start", "can-i");
+        let check = check.replace("kubectl", &format!("kubectl --as={role}"));
+        assert_eq!(servers.run_script(&check, &[]).is_ok(), is_allowed);
+    }
+    servers.kubectl("expose pod consul-0 --type=NodePort --port=8600");
+    servers.follow_destructive_fix("ServiceNamedAfterPod", "");
     let (writes, after) = servers.disturb(3, || {
         servers.run_block(
             "statefulset.md",

@@ -28,6 +28,7 @@ mod logs;
 mod manifests;
 mod mesh;
 mod name_collision;
+mod namesake_service;
 mod pods;
 mod readiness;
 mod role_coverage;

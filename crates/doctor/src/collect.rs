@@ -226,6 +226,7 @@ impl Collector {
                 Ok(report) => {
                     server.diagnoses = Some(report.problems);
                     server.denied_reads = report.denied;
+                    server.convene_version = report.convene_version;
                 }
                 Err(error) => server.diagnosis_error = Some(error.to_string()),
             }

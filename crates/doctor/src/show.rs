@@ -8,7 +8,7 @@ use convene_pod::Image;
 use convene_report::terminal::{self, fitted, terminal_columns, wrapped};
 use convene_report::{Advice, Layout};
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The replication lag, in log entries, that is normal under write load.
 const NORMAL_LAG: u64 = 1;
@@ -155,7 +155,9 @@ fn row(view: &View, server: &Server) -> [String; 5] {
             .map(|zone| format!("zone {zone}"))
             .collect(),
         server.node.clone().unwrap_or_default(),
-        version(view, server).unwrap_or_default().to_owned(),
+        (server.version().map(str::to_owned))
+            .or_else(|| Some(format!("image tag {}", image_tag(view, server)?)))
+            .unwrap_or_default(),
         details.join(", "),
     ]
 }
@@ -174,12 +176,10 @@ fn kv_entry_count(server: &Server) -> Option<usize> {
     server.agent.get()?.keys
 }
 
-/// The version of Consul, from gossip or else from the image.
-fn version<'a>(view: &View, server: &'a Server) -> Option<&'a str> {
-    server.version().or_else(|| {
-        let mut containers = server.pod_spec()?.containers.iter();
-        Image::of(containers.find(|container| container.name == view.objects.container().name)?).tag
-    })
+/// The tag of the agent's image, which need not be the version of its Consul.
+fn image_tag<'a>(view: &View, server: &'a Server) -> Option<&'a str> {
+    let mut containers = server.pod_spec()?.containers.iter();
+    Image::of(containers.find(|container| container.name == view.objects.container().name)?).tag
 }
 
 /// Returns a server's replication lag in log entries, if it is above normal.
@@ -218,9 +218,24 @@ fn fix(advice: &Advice) -> String {
     advice.render(Layout::Script("    fix: "), terminal_columns()) + "\n"
 }
 
-/// Returns what `convene doctor` prints.
-pub fn report(view: &View, report: &DoctorReport) -> String {
-    let mut lines = vec![format!("{}\n", status_with_header(view))];
+/// Returns one line for each version of convene, with the places where it runs.
+fn convene_versions(view: &View, own_version: &str) -> String {
+    let mut places = BTreeMap::from([(own_version, vec!["this command"])]);
+    for server in &view.servers {
+        if let Some(version) = &server.convene_version {
+            places.entry(version).or_default().push(&server.name);
+        }
+    }
+    let line = |(version, places): (&str, Vec<&str>)| {
+        wrapped(&format!("{}: convene {version}", places.join(", ")), "    ") + "\n"
+    };
+    places.into_iter().map(line).collect()
+}
+
+/// Returns what `convene doctor` prints. `own_version` is that of this program.
+pub fn report(view: &View, report: &DoctorReport, own_version: &str) -> String {
+    let versions = convene_versions(view, own_version);
+    let mut lines = vec![format!("{}\n{versions}", status_with_header(view))];
     let (resolved, others): (Vec<_>, Vec<_>) = report
         .findings
         .iter()
@@ -250,7 +265,7 @@ pub fn report(view: &View, report: &DoctorReport) -> String {
 
 /// Returns the JSON output of `convene doctor`. The field `look` holds the status summary, and
 /// keeps that name for compatibility.
-pub fn report_json(view: &View, report: &DoctorReport) -> Value {
+pub fn report_json(view: &View, report: &DoctorReport, own_version: &str) -> Value {
     let findings = report.findings.iter().map(|(check, finding)| {
         json!({
             "reason": check.reason,
@@ -267,6 +282,7 @@ pub fn report_json(view: &View, report: &DoctorReport) -> Value {
         "look": status_json(view, report),
         "findings": findings.collect::<Vec<_>>(),
         "not_checked": report.not_checked,
+        "convene_version": own_version,
     })
 }
 
@@ -277,7 +293,9 @@ pub fn status_json(view: &View, report: &DoctorReport) -> Value {
             "name": server.name,
             "zone": server.zone,
             "node": server.node,
-            "version": version(view, server),
+            "version": server.version(),
+            "image_tag": image_tag(view, server),
+            "convene_version": server.convene_version,
             "role": view.role(server),
             "message": view.role_text(server),
             "behind": lag(view, server),

@@ -99,7 +99,7 @@ fn agent_starts_unchanged_if_its_config_is_unreadable() {
             server.file(file).display()
         );
         assert!(server.output().contains(&words), "{}", server.output());
-        assert_eq!(server.log().len(), 1, "{flag}: expected one log line");
+        assert_eq!(server.log().len(), 2, "{flag}: the version and one warning");
         assert!(server.logged("ConfigurationUnclear").is_some() && !server.file("mine").exists());
     }
     // convene execs the command, so its parent can see which signal terminated it.

@@ -40,11 +40,22 @@ impl TestNamespace {
     /// finding is gone, and no new one is left.
     #[track_caller]
     pub fn follow_fix(&self, reason: &str, token: &str) {
+        self.follow_edited_fix(reason, token, str::to_owned);
+    }
+
+    /// Like [`Self::follow_fix`], and also runs the `kubectl` commands that are commented out.
+    #[track_caller]
+    pub fn follow_destructive_fix(&self, reason: &str, token: &str) {
+        self.follow_edited_fix(reason, token, |fix| fix.replace("# kubectl ", "kubectl "));
+    }
+
+    #[track_caller]
+    fn follow_edited_fix(&self, reason: &str, token: &str, edit: fn(&str) -> String) {
         let before = self.wait_for_finding(reason, token);
         let (fixed, others): (Vec<_>, Vec<_>) =
             before.iter().partition(|it| it["reason"] == reason);
-        let fix = fixed[0]["fix"].as_str().unwrap();
-        self.run_script(fix, &[("CONSUL_HTTP_TOKEN", token)])
+        let fix = edit(fixed[0]["fix"].as_str().unwrap());
+        self.run_script(&fix, &[("CONSUL_HTTP_TOKEN", token)])
             .unwrap();
         self.wait_for_findings("the fix to work", token, |findings| {
             let is_old = |it: &Value| others.iter().any(|other| other["reason"] == it["reason"]);

@@ -43,13 +43,22 @@ pub fn doubled(quantity: &str) -> Option<String> {
 
 /// Returns the fix as a Helm value if HashiCorp's chart installed the servers, because `helm
 /// upgrade` would undo a patch. Returns `otherwise` for any other installation.
+///
+/// It has no `helm` command, because the StatefulSet does not show all flags of a post-renderer.
 pub fn helm_fix_or(view: &View, value: &str, otherwise: Advice) -> Advice {
-    match view.objects.label_or_annotation("release") {
-        Some(release) if view.objects.is_hashicorps_chart() => {
-            format!("change the values of the Helm release {release}: {value}").into()
-        }
-        _ => otherwise,
+    let release = view.objects.label_or_annotation("release");
+    let Some(release) = release.filter(|_| view.objects.is_hashicorps_chart()) else {
+        return otherwise;
+    };
+    let change = format!("change the values of the Helm release {release}: {value}");
+    if !view.objects.is_injected() {
+        return change.into();
     }
+    advice![
+        change,
+        "upgrade with the same post-renderer flags as before, or the upgrade removes convene: \
+         docs/hashicorp-chart.md#upgrade-a-release-with-the-post-renderer"
+    ]
 }
 
 /// Prints a recovery plan.

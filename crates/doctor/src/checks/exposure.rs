@@ -3,6 +3,7 @@
 use super::check::Finding;
 use super::clients::client_container_name;
 use super::commands;
+use super::namesake_service::has_other_purpose;
 use crate::agent::RuntimeConfig;
 use crate::cluster::View;
 use crate::cluster::other_pods::agent_of;
@@ -11,7 +12,6 @@ use convene_pod::discovery::service_selects;
 use convene_report::advice;
 use k8s_openapi::api::core::v1::{Pod, Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::networking::v1::{Ingress, IngressServiceBackend};
-use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
 use serde_json::json;
 use std::net::IpAddr;
@@ -109,9 +109,10 @@ fn find_open_service(view: &View, matches_spec: fn(&ServiceSpec) -> bool) -> Opt
             })
         })?;
     let object = format!("service/{}", service.name_any());
-    // A Service named after a server is its per-Pod load balancer. The server may advertise that
-    // address, so do not suggest making the Service internal.
-    let restrict_fix = if view.server(&service.name_any()).is_some() {
+    // A server may advertise its per-Pod load balancer, so do not suggest making that internal.
+    let is_per_pod =
+        view.server(&service.name_any()).is_some() && !has_other_purpose(view, service);
+    let restrict_fix = if is_per_pod {
         "the servers may need this load balancer, so restrict it to your own networks".into()
     } else {
         let internal_only =
@@ -178,7 +179,8 @@ fn open_ports<'a>(view: &'a View, service: &'a Service) -> impl Iterator<Item = 
         .iter()
         .flat_map(|spec| spec.ports.iter().flatten());
     ports.filter(move |port| {
-        let Some((runtime_config, target)) = runtime_config.zip(target_port(view, port)) else {
+        let Some((runtime_config, target)) = runtime_config.zip(view.objects.target_port(port))
+        else {
             return false;
         };
         if selects_servers(view, service) {
@@ -194,19 +196,6 @@ fn open_ports<'a>(view: &'a View, service: &'a Service) -> impl Iterator<Item = 
 fn selects_servers(view: &View, service: &Service) -> bool {
     view.pods()
         .any(|pod| service_selects(service, pod.labels()))
-}
-
-/// Resolves a Service port to its container port.
-pub(super) fn target_port(view: &View, port: &ServicePort) -> Option<u16> {
-    let mut container_ports = view.objects.container().ports.iter().flatten();
-    let number = match &port.target_port {
-        Some(IntOrString::Int(number)) => *number,
-        Some(IntOrString::String(name)) => container_ports
-            .find(|declared| declared.name.as_ref() == Some(name))
-            .map_or(port.port, |declared| declared.container_port),
-        None => port.port,
-    };
-    number.try_into().ok()
 }
 
 #[cfg(test)]

@@ -30,6 +30,7 @@ pub const NOW: &str = "2026-01-01T12:00:00Z";
 pub const LONG_AGO: &str = "2026-01-01T11:50:00Z";
 pub const JUST_NOW: &str = "2026-01-01T11:59:50Z";
 pub const TWO_MINUTES_AGO: &str = "2026-01-01T11:58:00Z";
+pub const VERSION: &str = "0.1.0 (commit 0123abcd)";
 pub const RESCUE: &str = "convene rescue --namespace=default consul-server";
 pub const ATTACH_FAILED: &str = "AttachVolume.Attach failed for volume \"pv-1\"";
 
@@ -133,8 +134,8 @@ pub fn address(number: usize) -> SocketAddr {
 pub fn findings(view: &View) -> Vec<(&'static Check, Finding)> {
     let secret_view = with_secrets(view);
     let report = examine(&secret_view);
-    assert_no_secret(&show::report(&secret_view, &report));
-    assert_no_secret(&show::report_json(&secret_view, &report).to_string());
+    assert_no_secret(&show::report(&secret_view, &report, VERSION));
+    assert_no_secret(&show::report_json(&secret_view, &report, VERSION).to_string());
     examine(view).findings
 }
 

@@ -23,18 +23,20 @@ pub fn server_not_in_role(view: &View) -> Option<Finding> {
         return None;
     }
     // `convene inject` puts this label on the Roles that it generates.
-    let fix =
-        if role.labels().contains_key("convene.dev/stateful-set") {
-            format!(
-            "set replicas to {} in your manifest, run convene inject again, and apply the result",
-            view.servers.len()).into()
-        } else {
-            advice![
-                "add these Pods, their Services and their PVCs to the resourceNames, both in the \
-             live Role and in your manifest",
-                commands::edit(view, &format!("role {}", role.name_any()))
-            ]
-        };
+    let fix = if role.labels().contains_key("convene.dev/stateful-set") {
+        let replicas = view.servers.len();
+        let inject = format!(
+            "set replicas to {replicas} in your manifest, run convene inject again, and apply the \
+             result"
+        );
+        commands::helm_fix_or(view, &format!("server.replicas: {replicas}"), inject.into())
+    } else {
+        advice![
+            "add these Pods, their Services and their PVCs to the resourceNames, both in the live \
+             Role and in your manifest",
+            commands::edit(view, &format!("role {}", role.name_any()))
+        ]
+    };
     Some(Finding::new(
         format!("role/{}", role.name_any()),
         format!("not covered: {}", uncovered.join(", ")),

@@ -2,8 +2,8 @@
 
 use super::check::Finding;
 use super::commands;
-use super::exposure::target_port;
 use super::manifests::has_multiple_servers;
+use super::namesake_service::has_other_purpose;
 use super::setup::{self, TOKEN_SECRET, has_stable_addresses, per_pod_service};
 use crate::cluster::{Server, View};
 use convene_kubernetes::pod::{addresses, is_terminating};
@@ -15,6 +15,8 @@ use kube::ResourceExt;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
+
+const EXAMPLE_IMAGE: &str = concat!("REGISTRY/convene:", env!("CARGO_PKG_VERSION"));
 
 /// Finds a discovery Service that is missing, or that hides the servers until they are ready.
 pub fn headless_service(view: &View) -> Option<Finding> {
@@ -77,8 +79,8 @@ pub fn deleted_service(view: &View) -> Option<Finding> {
     Finding::per_server(view, "pod", |server| {
         let address = server.lost_service_address()?;
         let fix = "restart no server. Recreate the Service of each, with the address above as its \
-                   spec.clusterIP. For your own manifest, convene inject --pod-services=true \
-                   prints these Services";
+                   spec.clusterIP. For your own manifest, convene inject --image=IMAGE \
+                   --pod-services=true prints these Services";
         Some((format!("advertises {address}"), fix.into()))
     })
 }
@@ -148,7 +150,7 @@ pub fn moved_port(view: &View) -> Option<Finding> {
             }
             let ports = service.spec.as_ref()?.ports.iter().flatten();
             let targets: Vec<_> = ports
-                .filter_map(|port| Some((target_port(view, port)?, &port.protocol)))
+                .filter_map(|port| Some((view.objects.target_port(port)?, &port.protocol)))
                 .collect();
             let (default_port, actual_port) =
                 targets.iter().find_map(|(default_port, protocol)| {
@@ -178,7 +180,8 @@ pub fn server_address(view: &View) -> Option<Finding> {
     }
     // The Service exists, but selects a label that only convene sets.
     let predates_convene = |server: &&Server| {
-        matches!(server.service.get(), Some(Some(_))) && server.revision != view.rollout.newest
+        matches!(server.service.get(), Some(Some(it)) if !has_other_purpose(view, it))
+            && server.revision != view.rollout.newest
     };
     let fix = match view.objects.agent().form {
         Form::Plain => add_convene_advice(view),
@@ -273,7 +276,9 @@ pub(super) fn add_convene_advice(view: &View) -> Advice {
     };
     advice![
         prose,
-        Advice::example(format!("convene inject{token}{arguments}"))
+        Advice::example(format!(
+            "convene inject --image={EXAMPLE_IMAGE}{token}{arguments}"
+        ))
     ]
 }
 
@@ -421,8 +426,9 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn inject_command_has_a_token_only_with_acls() {
+    fn inject_command_has_an_image_and_only_with_acls_a_token() {
         let mut view = changed(example_cluster(3), remove_convene);
+        assert!(advises(&view, "convene inject --image="));
         assert!(!advises(&view, "--token-secret"));
         enable_acls(&mut view);
         assert!(advises(&view, "--token-secret"));

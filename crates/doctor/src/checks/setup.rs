@@ -2,6 +2,7 @@
 
 use super::check::Finding;
 use super::commands;
+use super::namesake_service::has_other_purpose;
 use super::role_coverage::may_have_role;
 use crate::cluster::{Server, View};
 use convene_kubernetes::pod::{REACHABLE, addresses};
@@ -60,11 +61,14 @@ pub fn env_from_variable_names(view: &View) -> Option<&[String]> {
     Some(&disk.container_env_names)
 }
 
-/// Returns a server's per-Pod Service, if the server uses it. The Service is unused if it selects
-/// convene's `REACHABLE` label and the Pod lacks that label, or if a server without convene
-/// advertises its Pod IP.
+/// Returns a server's per-Pod Service, if the server uses it. The Service is unused if it has another
+/// purpose, if it selects convene's `REACHABLE` label and the Pod lacks that label, or if a server
+/// without convene advertises its Pod IP.
 pub fn per_pod_service<'a>(view: &View, server: &'a Server) -> Option<&'a Service> {
     let service = server.service.get()?.as_ref()?;
+    if has_other_purpose(view, service) {
+        return None;
+    }
     let Some(pod) = &server.pod else {
         return Some(service);
     };
@@ -190,8 +194,7 @@ pub fn lacks_token(view: &View) -> bool {
     let manifest = view.objects.agent();
     // In the combined image, convene reads the token of HashiCorp's chart. The Role that `inject`
     // adds does not allow that.
-    let reads_charts_token =
-        view.objects.is_hashicorps_chart() && manifest.convene().path.is_none();
+    let reads_charts_token = view.objects.is_hashicorps_chart() && !view.objects.is_injected();
     if manifest.form == Form::Plain || reads_charts_token {
         return false;
     }
@@ -214,7 +217,7 @@ pub fn token_missing(view: &View) -> Option<Finding> {
                        without agent:write, convene cannot make a server rejoin its peers"
         .to_owned();
     let mut fix = if view.objects.is_hashicorps_chart() {
-        "create a token, and give the post-renderer --token-secret: \
+        "create a token, and add --token-secret to the flags of the post-renderer: \
          docs/hashicorp-chart.md#add-convene-with-a-post-renderer"
             .into()
     } else {

@@ -4,8 +4,8 @@ use super::check::{Check, CheckInput, CheckOutcome, Finding, OutageRelevance, Se
 use super::{
     Problem, agents, applications, auto_repair, backups, catalog, certificates, clients, crashes,
     disks, exposure, foreign, host_path, identity, liveness, logs, manifests, mesh, name_collision,
-    pods, readiness, role_coverage, secrets, server_port, services, setup, tokens, wiring,
-    wrong_answers, zones,
+    namesake_service, pods, readiness, role_coverage, secrets, server_port, services, setup,
+    tokens, wiring, wrong_answers, zones,
 };
 use crate::cluster::slow::SETTLE_TIME;
 use crate::cluster::{View, WriteAvailability};
@@ -310,6 +310,10 @@ checks! {
          the cluster loses quorum.";
     NameCollision Warning NotUrgent [Marker] name_collision::name_collision,
         "One of your objects has the name of convene's cluster marker or restart lock.";
+    ServiceNamedAfterPod Warning Related [Services, ContainerFiles] namesake_service::namesake_service,
+        "A Service has the name of a server's Pod, but lacks the server RPC port. Applying \
+         convene's per-Pod Service merges the two, so a node port or a load balancer would also \
+         expose RPC and gossip.";
     RoleIncomplete Warning NotUrgent [ContainerFiles] wiring::role_incomplete,
         "The servers have a Role, but cannot read their StatefulSet. They do not leave the cluster \
          in a scale-down, which can cost the quorum.";

@@ -28,6 +28,8 @@ const CASES: &[&[CheckCase]] = &[
     logs::tests::CASES,
     manifests::tests::CASES,
     name_collision::tests::CASES,
+    namesake_service::tests::CASES,
+    super::namesake_service::tests::CASES,
     pods::tests::CASES,
     readiness::tests::CASES,
     secrets::tests::CASES,
@@ -304,9 +306,34 @@ fn fixes_for_hashicorps_chart_use_helm_values() {
 }
 
 #[test]
+fn helm_fix_mentions_the_post_renderer_only_for_injected_servers() {
+    for (image, program, is_injected) in [
+        ("hashicorp/consul", "docker-entrypoint.sh", false),
+        ("a.example/consul-convene", "docker-entrypoint.sh", false),
+        ("hashicorp/consul", "/convene/convene run --", true),
+    ] {
+        let mut view = hashicorp_chart_cluster();
+        let script = format!("exec {program} consul agent -server");
+        let change = json!({"image": image, "command": ["/bin/sh", "-ec", script]});
+        view.edit_container(|it| merge(it, &change));
+        let fix = super::commands::helm_fix_or(&view, "a: 1", "patch".into()).to_string();
+        let has_link = fix.contains("#upgrade-a-release-with-the-post-renderer");
+        assert_eq!(has_link, is_injected, "{image} {program}");
+    }
+}
+
+#[test]
+fn image_tag_is_not_reported_as_the_version() {
+    let view = example_cluster(3);
+    let server = &show::status_json(&view, &examine(&view))["servers"][0];
+    assert_eq!(server["version"], Value::Null);
+    assert_eq!(server["image_tag"], "1.22.6");
+}
+
+#[test]
 fn pasting_the_report_of_plain_servers_does_not_conflict_with_inject() {
     let commands = |view: &View| {
-        let report = show::report(view, &examine(view));
+        let report = show::report(view, &examine(view), VERSION);
         let lines = report
             .lines()
             .map(|line| line.trim().trim_start_matches("fix: "));
@@ -315,7 +342,7 @@ fn pasting_the_report_of_plain_servers_does_not_conflict_with_inject() {
     let mut view = hashicorp_chart_cluster();
 
     view.objects.budgets = Known::Is(Vec::new());
-    let json = show::report_json(&view, &examine(&view));
+    let json = show::report_json(&view, &examine(&view), VERSION);
     for reason in ["ReadinessProbe", "ServerAddress", "DisruptionBudget"] {
         assert!(
             json["findings"]
@@ -325,7 +352,7 @@ fn pasting_the_report_of_plain_servers_does_not_conflict_with_inject() {
                 .any(|it| it["reason"] == reason)
         );
     }
-    let report = show::report(&view, &examine(&view));
+    let report = show::report(&view, &examine(&view), VERSION);
     assert_eq!(report.matches("#   convene inject").count(), 1, "{report}");
     assert_eq!(commands(&view), 0, "{report}");
 
@@ -345,7 +372,7 @@ fn hashicorps_chart_with_convene_needs_its_probe_only_with_per_pod_services() {
     view.has_marker = Some(true);
     view.edit_container(|it| it.image = Some("example/consul-convene:1.22.6".to_owned()));
     assert_eq!(reported_checks(&view), ["CpuLimit"]);
-    let service = json!({"spec": {"publishNotReadyAddresses": true}});
+    let service = json!({"spec": {"publishNotReadyAddresses": true, "ports": [{"port": 8300}]}});
     for server in &mut view.servers {
         server.service = Known::Is(Some(typed(service.clone())));
     }
@@ -410,7 +437,16 @@ fn fixes_include_an_explicit_context() {
 fn the_output_in_the_runbook_is_up_to_date() {
     let mut view = example_cluster(3);
     enable_autopilot_cleanup(&mut view, true);
-    assert_matches_runbook("convene doctor", &show::report(&view, &examine(&view)));
+    for member in agents(&mut view).flat_map(|agent| agent.members.iter_mut().flatten()) {
+        member.tags.insert("build".into(), "1.22.6:abcdef01".into());
+    }
+    for server in &mut view.servers {
+        server.convene_version = Some(VERSION.to_owned());
+    }
+    assert_matches_runbook(
+        "convene doctor",
+        &show::report(&view, &examine(&view), VERSION),
+    );
 }
 
 #[test]

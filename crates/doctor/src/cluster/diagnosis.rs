@@ -7,6 +7,7 @@ use serde::Deserialize;
 pub struct DiscoverReport {
     pub problems: Vec<Diagnosis>,
     pub denied: Vec<String>,
+    pub convene_version: Option<String>,
 }
 
 /// A problem from convene's log, or from the output of `convene discover`.

@@ -15,12 +15,14 @@ use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::batch::v1::CronJob;
 use k8s_openapi::api::core::v1::{
     Container, Event, Node, PersistentVolume, PersistentVolumeClaim, Pod, PodSpec, Service,
+    ServicePort,
 };
 use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::Role;
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -105,12 +107,31 @@ impl Objects {
         convene_pod::is_hashicorps_chart(&self.metadata)
     }
 
+    /// Whether the manifest runs convene by its path, as after `convene inject`. With the combined
+    /// image, the manifest does not.
+    pub fn is_injected(&self) -> bool {
+        self.agent().convene().path.is_some()
+    }
+
     pub fn claim(&self, name: &str) -> Option<&PersistentVolumeClaim> {
         find_named(&self.claims, name)
     }
 
     pub fn service(&self, name: &str) -> Option<&Service> {
         find_named(&self.services, name)
+    }
+
+    /// Resolves a Service port to its container port.
+    pub fn target_port(&self, port: &ServicePort) -> Option<u16> {
+        let mut container_ports = self.container().ports.iter().flatten();
+        let number = match &port.target_port {
+            Some(IntOrString::Int(number)) => *number,
+            Some(IntOrString::String(name)) => container_ports
+                .find(|declared| declared.name.as_ref() == Some(name))
+                .map_or(port.port, |declared| declared.container_port),
+            None => port.port,
+        };
+        number.try_into().ok()
     }
 
     /// Whether a StorageClass is known not to exist. An empty name requests a static volume.

@@ -74,6 +74,8 @@ pub struct Server {
     pub diagnoses: Option<Vec<Diagnosis>>,
     /// The objects that the server is known to be denied, each as `RESOURCE/NAME`.
     pub denied_reads: Vec<String>,
+    /// The version and commit of convene in the Pod, if `convene discover` has reported them.
+    pub convene_version: Option<String>,
     /// Why `convene discover` failed in a Pod that should be able to run it.
     pub diagnosis_error: Option<String>,
     /// Whether convene could not read the agent's configuration, and therefore started its command

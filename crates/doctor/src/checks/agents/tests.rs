@@ -345,7 +345,7 @@ fn slow_pods_show_events_instead_of_suggesting_rescue() {
         }
         assert_eq!(reported_checks(&view)[0], "QuorumLost");
         assert_eq!(advises(&view, RESCUE), suggests_rescue, "{created}");
-        assert!(show::report(&view, &examine(&view)).contains("AttachVolume"));
+        assert!(show::report(&view, &examine(&view), VERSION).contains("AttachVolume"));
     }
 }
 

@@ -43,6 +43,24 @@ pub fn delete(view: &View, objects: &str, condition: &str) -> Advice {
     kubectl(view, &format!("delete {objects}")).only_if(condition)
 }
 
+/// Replaces a Service with a copy under another name, which keeps its ClusterIP and node ports.
+pub fn rename_service(view: &View, name: &str, new_name: &str) -> Advice {
+    let change = quoted_json(&json!({"metadata": {
+        "name": new_name, "uid": null, "resourceVersion": null,
+        "annotations": {"kubectl.kubernetes.io/last-applied-configuration": null},
+    }}));
+    let file = format!("{new_name}.yaml");
+    let copy = format!("patch service {name} --dry-run=client -o yaml -p {change} >{file}");
+    let delete = kubectl_line(view, &format!("delete service {name}"));
+    let create = kubectl_line(view, &format!("create -f {file}"));
+    advice![
+        format!("rename it to {new_name}, also in your manifest"),
+        kubectl(view, &copy),
+        Advice::command(format!("{delete} && {create}"))
+            .only_if("only once nothing needs the old name. A load balancer may get a new address")
+    ]
+}
+
 pub fn delete_budget(view: &View, name: &str) -> Advice {
     kubectl(view, &format!("delete poddisruptionbudget {name}"))
 }

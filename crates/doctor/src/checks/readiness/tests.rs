@@ -235,7 +235,7 @@ fn ready_node_is_not_blamed_for_a_terminating_pod() {
             set_node_status(&mut view, "True");
             view.servers[1].agent = Known::default();
             assert_eq!(reported_checks(&view), [reason], "{deadline}");
-            let report = show::report(&view, &examine(&view));
+            let report = show::report(&view, &examine(&view), VERSION);
             assert!(!report.contains("out-of-service"), "{report}");
             assert!(
                 !report.contains(PodState::NodeUnreachable.text()),
