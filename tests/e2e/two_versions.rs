@@ -4,6 +4,7 @@
 
 use crate::helm::image_values;
 use crate::migration::parallel_manifest;
+use std::cell::Cell;
 use std::path::PathBuf;
 use support::command::{convene, repository, variable};
 use support::namespace::{SERVERS, TestNamespace, items};
@@ -77,15 +78,31 @@ fn upgrade_and_roll_back(servers: &TestNamespace, acls: Acls, deploy: impl Fn(&V
 
 #[test]
 fn chart_upgrades_from_the_released_version_and_back() {
+    // The clients' host ports would collide with other tests, so their Pods are not scheduled.
+    const SYNC: &str =
+        "client.enabled=true,client.nodeSelector.no=node,sync.enabled=true,sync.namespaces={shop}";
+    // The released chart rejects this value.
+    const NEW_VALUE: &str = "livenessProbe.failureThreshold=12";
     let servers = TestNamespace::new(&["secure"]);
+    servers.allow_root();
+    let is_installed = Cell::new(false);
     upgrade_and_roll_back(&servers, Acls::On, |version| {
-        servers.sh(&format!(
-            "helm upgrade --install consul '{}' --set-string={}",
-            version.chart.display(),
-            image_values(version.image)
-        ));
+        let is_today = version.chart == Version::today().chart;
+        if is_installed.replace(true) && !is_today {
+            let revision = [("REVISION", "1")];
+            servers.run_block("upgrade.md", "Upgrade convene", "helm rollback", &revision);
+        } else {
+            servers.sh(&format!(
+                "helm upgrade --install consul '{}' --set-string={} --set='{SYNC},{}'",
+                version.chart.display(),
+                image_values(version.image),
+                if is_today { NEW_VALUE } else { "" }
+            ));
+        }
+        servers.run_block("upgrade.md", "Upgrade Consul", "daemonset", &[]);
         servers.wait_for_rollout("deployment/consul-secure");
     });
+    servers.sh("helm uninstall consul");
 }
 
 /// Each version's `inject` gets the other's output.

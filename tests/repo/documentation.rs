@@ -270,6 +270,36 @@ fn shell_blocks_stop_at_the_first_failure() {
     }
 }
 
+/// In a new shell, a block must stop instead of doing less. So it assigns each variable itself,
+/// requires it with `${NAME:?}`, or names a default with `${NAME:-…}`.
+#[test]
+fn shell_blocks_do_not_depend_on_unset_variables() {
+    for Page { file, markdown } in pages() {
+        for block in markdown.blocks_with_language("sh").map(|block| &block.code) {
+            // The user's shell expands nothing between single quotes.
+            let unquoted: String = block.split('\'').step_by(2).collect();
+            for reference in unquoted.split('$').skip(1) {
+                let reference = reference.trim_start_matches('{');
+                let is_part = |c: char| c.is_ascii_alphabetic() || c == '_';
+                let rest = reference.trim_start_matches(is_part);
+                let name = reference.strip_suffix(rest).unwrap();
+                let is_defined = [
+                    format!("{name}="),
+                    format!("for {name} in"),
+                    format!("{{{name}:?"),
+                ]
+                .iter()
+                .any(|definition| unquoted.contains(definition));
+                assert!(
+                    is_defined || rest.starts_with(":-") || ["", "HOME"].contains(&name),
+                    "{}: ${name} in {block}",
+                    file.display()
+                );
+            }
+        }
+    }
+}
+
 #[test]
 fn documented_commands_parse() {
     let mut count = 0;

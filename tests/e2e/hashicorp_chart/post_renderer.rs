@@ -71,13 +71,7 @@ impl Release {
     fn sh(&self, script: &str) {
         let home = self.servers.directory.path().join("helm");
         let home = home.to_str().unwrap();
-        let token_secret = if self.acls == Acls::On {
-            "convene-token"
-        } else {
-            ""
-        };
         let variables = [
-            ("TOKEN_SECRET", token_secret),
             ("CHART", "./chart"),
             ("CHART_VERSION", "1.0.0"),
             ("HELM_DATA_HOME", home),
@@ -134,6 +128,7 @@ fn add_restart_and_remove(acls: Acls) {
         assert!(fewest_voters >= 2);
         assert_eq!(ids(&after), ids(&before));
     }
+    // Without its token, convene would have the finding `TokenMissing` too.
     release.servers.assert_only_finding("CpuLimit", TOKEN);
     let generated = "get service --selector=convene.dev/stateful-set --output=name";
     assert_eq!(release.servers.kubectl(generated), "");
