@@ -85,9 +85,9 @@ commonAnnotations: {}
 podLabels: {}
 # Annotations of all Pods.
 podAnnotations: {}
-# Overrides individual fields of every Pod's `securityContext`. `null` removes a field.
+# Overrides individual fields of every Pod's `securityContext`. `null` removes a field. For a subchart, pass the `null` in a file with `-f`, because Helm 4.2 ignores it in the parent chart's `values.yaml`.
 podSecurityContext: {}
-# Overrides individual fields of every container's `securityContext`. `null` removes a field.
+# Overrides individual fields of every container's `securityContext`. `null` removes a field, as for `podSecurityContext`.
 containerSecurityContext: {}
 serviceAccount:
   # Annotations of the server and backup ServiceAccounts.

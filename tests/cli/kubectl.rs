@@ -85,9 +85,10 @@ fn path_prefix_in_the_api_server_url_is_kept() {
     });
     let config = proxied.kubeconfig().replace(":6443", ":6443/clusters/one");
     fs::write(workstation.file("config"), config).unwrap();
-    // Only `kubectl` accepts this list.
-    fs::write(workstation.file("no-context"), "current-context: \"\"\n").unwrap();
-    use_files(&mut workstation, &["no-context", "config"]);
+    // Only `kubectl` accepts a context without a cluster.
+    let partial = "contexts: [{name: partial, context: {namespace: a}}]";
+    fs::write(workstation.file("partial"), partial).unwrap();
+    use_files(&mut workstation, &["partial", "config"]);
     assert_reaches(&workstation);
 }
 
@@ -100,9 +101,10 @@ fn kubeconfig_is_read_without_kubectl() {
 }
 
 #[test]
-fn missing_kubeconfig_is_skipped_without_kubectl() {
+fn kubeconfig_files_are_merged_without_kubectl() {
     let (mut workstation, _) = workstation();
-    use_files(&mut workstation, &["missing", "config"]);
+    fs::write(workstation.file("no-context"), "current-context: \"\"\n").unwrap();
+    use_files(&mut workstation, &["missing", "no-context", "config"]);
     workstation.set("PATH", "");
     assert_reaches(&workstation);
 }
@@ -121,6 +123,7 @@ fn pods_own_cluster_is_used_only_without_a_kubeconfig() {
     for (content, uses_own_cluster) in [
         (None, true),
         (Some(""), true),
+        (Some(&stale.replace("gone", "''")), true),
         (Some(stale), false),
         (Some("{damaged"), false),
     ] {

@@ -41,7 +41,7 @@ impl Kube {
         plugins: CredentialPlugins,
     ) -> Result<Self, Error> {
         let has_flags = kubeconfig.is_some() || context.is_some();
-        let (config, context) = if has_flags || !config::is_kubeconfig_empty() {
+        let (config, context) = if has_flags || config::may_select_cluster() {
             config::from_kubeconfig(kubeconfig, context)
                 .await
                 .map_err(Error::NoAccess)?

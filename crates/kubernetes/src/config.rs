@@ -38,10 +38,13 @@ pub async fn infer() -> Result<(Config, Option<String>), Error> {
     Ok((config, context))
 }
 
-/// Whether the default kubeconfig is missing or has no cluster. Only then does kubectl use the
-/// cluster that it runs in.
-pub fn is_kubeconfig_empty() -> bool {
-    default_kubeconfig().is_ok_and(|file| file.clusters.is_empty())
+/// Whether the default kubeconfig may select a cluster. Without a cluster or a current context,
+/// kubectl uses the cluster that it runs in.
+pub fn may_select_cluster() -> bool {
+    let Ok(file) = default_kubeconfig() else {
+        return true;
+    };
+    !file.clusters.is_empty() && file.current_context.is_some()
 }
 
 /// Loads the configuration that kubectl's `--kubeconfig` and `--context` select. Also returns the
@@ -90,12 +93,14 @@ fn default_files() -> Vec<PathBuf> {
     }
 }
 
-/// Merges the default files. Like kubectl, it skips those that are missing.
+/// Merges the default files. Like kubectl, it skips missing files and an empty `current-context`.
 fn default_kubeconfig() -> Result<Kubeconfig, KubeconfigError> {
     default_files()
         .iter()
         .filter(|file| file.exists())
         .try_fold(Kubeconfig::default(), |merged, file| {
-            merged.merge(Kubeconfig::read_from(file)?)
+            let mut next = Kubeconfig::read_from(file)?;
+            next.current_context.take_if(|name| name.is_empty());
+            merged.merge(next)
         })
 }

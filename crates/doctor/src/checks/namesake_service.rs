@@ -29,7 +29,8 @@ pub fn namesake_service(view: &View) -> Option<Finding> {
     (!names.is_empty()).then(|| Finding::new(objects.join(" "), "", renames.collect::<Advice>()))
 }
 
-/// Whether Raft certainly does not depend on a Service. A headless Service passes every port.
+/// Whether Raft certainly does not depend on a Service. A headless or `ExternalName` Service passes
+/// every port.
 pub(super) fn has_other_purpose(view: &View, service: &Service) -> bool {
     let Some(rpc_port) = rpc_port(view) else {
         return false;
@@ -39,7 +40,12 @@ pub(super) fn has_other_purpose(view: &View, service: &Service) -> bool {
         .any(|it| it.port == i32::from(rpc_port) || view.objects.target_port(it) == Some(rpc_port));
     let mut selectors = service.spec.iter().flat_map(|spec| &spec.selector);
     let is_convenes = selectors.any(|labels| labels.contains_key(REACHABLE));
-    !has_rpc_port && !is_convenes && !is_headless(service) && !is_advertised(view, service)
+    let is_alias = service.spec.iter().any(|spec| spec.external_name.is_some());
+    !has_rpc_port
+        && !is_convenes
+        && !is_alias
+        && !is_headless(service)
+        && !is_advertised(view, service)
 }
 
 /// The servers' RPC port, unless a config file that could not be read may have changed it.
@@ -96,12 +102,13 @@ pub(super) mod tests {
     fn service_is_renamed_only_if_raft_cannot_depend_on_it() {
         let port = |port: Value| json!({"ports": [port]});
         #[rustfmt::skip]
-        let cases: [(&str, Value, ViewMutation, bool); 9] = [
+        let cases: [(&str, Value, ViewMutation, bool); 10] = [
             ("only the API", json!({}), |_| (), true),
             ("no Pod runs", json!({}), hide_containers, true),
             ("the RPC port", port(json!({"port": 8300})), |_| (), false),
             ("a named target", port(json!({"port": 1, "targetPort": "server"})), |_| (), false),
             ("headless", json!({"clusterIP": "None"}), |_| (), false),
+            ("an alias", json!({"externalName": "a.example"}), |_| (), false),
             ("a moved port", port(json!({"port": 9300})), |view| view.servers[0].settings.server_port = 9300, false),
             ("an unknown port", json!({}), |view| { hide_containers(view); view.edit_container(|it| it.ports = None) }, false),
             ("a Raft peer", json!({}), |view| agent(view, 0).peers[1] = "10.96.0.7:8300".parse().unwrap(), false),

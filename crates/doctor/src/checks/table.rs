@@ -368,9 +368,9 @@ checks! {
     OpenApi Warning NotUrgent [Token, Services] exposure::open_to_some_networks,
         "A load balancer exposes Consul's API, without an ACL token, to some networks outside \
          the Kubernetes cluster.";
-    NotSynced Warning NotUrgent [AllPods] applications::not_synced,
-        "Pods with Consul service annotations run on nodes without a Ready `convene sync`, so \
-         their services may not be registered.";
+    NotSynced Warning NotUrgent [AllPods, Token] applications::not_synced,
+        "Pods with Consul service annotations run on nodes without a Ready `convene sync`, or with \
+         a failed client, so their services may not be registered.";
     CpuLimit Warning NotUrgent [] manifests::cpu_limit,
         "A low CPU limit can throttle the leader until it loses leadership.";
 }

@@ -29,7 +29,6 @@ const CASES: &[&[CheckCase]] = &[
     manifests::tests::CASES,
     name_collision::tests::CASES,
     namesake_service::tests::CASES,
-    super::namesake_service::tests::CASES,
     pods::tests::CASES,
     readiness::tests::CASES,
     secrets::tests::CASES,

@@ -45,6 +45,8 @@ impl<'a> ServerJoins<'a> {
                     .filter(|namespace| !namespace.contains('$'))
                     .zip(service_namespace)
                     .is_none_or(|(one, other)| one == other)
+                // A name such as `consul.example.com` is outside the cluster.
+                && labels.next().is_none_or(|it| ["svc", ""].contains(&it) || it.contains('$'))
         })
     }
 }

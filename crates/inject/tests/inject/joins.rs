@@ -39,6 +39,7 @@ fn service_is_recognized_in_every_form_of_its_name() {
         ("consul-0.peers.kv.svc.cluster.local.:8301", true),
         ("peers.elsewhere.svc", false),
         ("other.peers.svc", false),
+        ("peers.kv.example.com", false),
         ("10.0.0.1", false),
     ] {
         let actual = publishes(EXPECT_5, &json!({}), "Deployment", &[SERVER], host);
