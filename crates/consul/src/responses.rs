@@ -190,10 +190,6 @@ impl Member {
         self.status == 2
     }
 
-    pub fn has_failed(&self) -> bool {
-        self.status == 4
-    }
-
     /// Whether the member has left or is leaving.
     pub fn has_left(&self) -> bool {
         matches!(self.status, 2 | 3)

@@ -48,8 +48,6 @@ pub struct AgentState {
     pub raft: Option<Vec<RaftServer>>,
     /// The servers in the gossip pool.
     pub members: Option<Vec<Member>>,
-    /// The members, including clients, that gossip lists as failed. ACLs can hide them.
-    pub failed_members: Vec<Member>,
     /// The servers in the catalog's `consul` service, which Consul's DNS returns.
     pub catalog: Option<Vec<CatalogNode>>,
     /// Each server's last log index, as reported by autopilot on the leader.
@@ -141,7 +139,6 @@ impl AgentState {
         let (
             agent_self,
             members,
-            failed_members,
             write_result,
             raft,
             roots,
@@ -153,7 +150,6 @@ impl AgentState {
         ) = tokio::join!(
             api.get::<Value>("/v1/agent/self"),
             api.servers(),
-            send_if(has_leader, api.failed_members()),
             test_write(api, has_leader),
             send_if(has_data, api.stale_raft_configuration()),
             get_if::<CaRoots>(has_data, api, "/v1/connect/ca/roots?stale"),
@@ -208,7 +204,6 @@ impl AgentState {
                 .filter(|id| !id.is_empty()),
             // A server always lists itself, so an empty list means that ACLs filtered it.
             members: members.ok().filter(|all| !all.is_empty()),
-            failed_members: failed_members.ok().flatten().unwrap_or_default(),
             catalog: catalog.filter(|all| !all.is_empty()),
             datacenter_count: datacenters.ok().map(|names| names.len()),
             // ACLs filter keys silently, so trust a count of zero only if the token could read the

@@ -2,6 +2,7 @@
 //! deleting a KV entry that does not exist, but changes no data. A failed request yields an unknown
 //! value, never a conclusion.
 
+mod clients;
 mod external;
 mod files;
 mod inspector;
@@ -170,6 +171,7 @@ impl Collector {
         objects.has_foreign_lock = doctor_objects.has_foreign_lock;
         objects.prunable_volume = kubernetes::read_prunable_volume(&kube, objects).await;
         (objects.nodes, objects.all_pods) = (doctor_objects.nodes, doctor_objects.all_pods);
+        clients::probe_clients(&kube, objects).await;
         Ok(view)
     }
 

@@ -101,13 +101,6 @@ impl AgentClient {
         Ok(members)
     }
 
-    /// Returns the failed members of the LAN gossip pool, for which the token has `node:read`.
-    pub async fn failed_members(&self) -> Result<Vec<Member>, Error> {
-        let mut members: Vec<Member> = self.get("/v1/agent/members?filter=Status==4").await?;
-        members.retain(Member::has_failed);
-        Ok(members)
-    }
-
     /// Returns the members of the WAN gossip pool. Empty if that pool is disabled or the token
     /// lacks `node:read`.
     pub async fn wan_members(&self) -> Result<Vec<Member>, Error> {

@@ -5,7 +5,7 @@ use super::commands;
 use crate::cluster::View;
 use crate::cluster::other_pods::{has_service_annotation, runs_sync};
 use crate::cluster::slow::{SETTLE_TIME, has_failed_to_start};
-use convene_kubernetes::pod::{addresses, container_statuses, has_terminated, is_ready};
+use convene_kubernetes::pod::{container_statuses, has_terminated, is_ready};
 use convene_report::advice;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
@@ -21,18 +21,10 @@ fn is_being_replaced(view: &View, pod: &Pod) -> bool {
     is_recent && !container_statuses(pod).any(has_failed_to_start)
 }
 
-/// Whether the servers list the agent of this client Pod as failed. Its readiness does not show that,
-/// because a client stays Ready for an hour without a leader.
-fn is_cut_off(view: &View, pod: &Pod) -> bool {
-    let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref());
-    let host_ip = pod.status.as_ref().and_then(|it| it.host_ip.as_ref());
-    let current = view.most_current_server();
-    let mut failed = current.iter().flat_map(|(_, agent)| &agent.failed_members);
-    failed.any(|member| {
-        Some(&member.name) == node
-            && (Some(&member.addr) == host_ip
-                || member.ip().is_some_and(|ip| addresses(pod).contains(&ip)))
-    })
+/// Whether a Pod is Ready, and its client is not known to fail its readiness probe.
+fn is_working(view: &View, pod: &Pod) -> bool {
+    let unjoined = &view.objects.unjoined_clients;
+    is_ready(pod) && pod.uid().is_none_or(|uid| !unjoined.contains(&uid))
 }
 
 /// Finds Pods with Consul service annotations on nodes that have no working Pod of `sync` or
@@ -47,8 +39,7 @@ pub fn not_synced(view: &View) -> Option<Finding> {
             .filter(|pod| !has_terminated(pod))
     };
     let nodes_with_sync: BTreeSet<_> = active_pods()
-        .filter(|pod| runs_sync(pod))
-        .filter(|pod| is_ready(pod) && !is_cut_off(view, pod) || is_being_replaced(view, pod))
+        .filter(|pod| runs_sync(pod) && (is_working(view, pod) || is_being_replaced(view, pod)))
         .filter_map(node_of)
         .collect();
     let unsynced_pods: Vec<_> = active_pods()
@@ -71,7 +62,7 @@ pub fn not_synced(view: &View) -> Option<Finding> {
         format!("{count} Pods may not be registered in Consul, such as {namespace}/{name}");
     let fix = match active_pods().find(|pod| runs_sync(pod) && node_of(pod) == node_of(example)) {
         Some(pod) => advice![
-            "find out why the Pod that registers them is not Ready, or cannot reach the servers",
+            "find out why the Pod that registers them is not Ready, or fails its readiness probe",
             commands::describe_client(view, &pod.namespace().unwrap_or_default(), &pod.name_any())
         ],
         None => "run clients with deploy/components/sync on these nodes. If the nodes are \
@@ -108,26 +99,15 @@ pub(super) mod tests {
         ),
         (
             "NotSynced",
-            |view| add_failed_member(view, "node1", "10.244.1.9"),
-            // The client's predecessor.
-            |view| add_failed_member(view, "node1", "10.244.1.8"),
-        ),
-        (
-            "NotSynced",
-            |view| add_failed_member(view, "node1", "192.0.2.1"),
-            |view| add_failed_member(view, "other", "10.244.1.9"),
+            |view| set_unjoined_client(view, "client"),
+            |view| set_unjoined_client(view, "other"),
         ),
     ];
 
-    fn add_failed_member(view: &mut View, name: &str, address: &str) {
+    fn set_unjoined_client(view: &mut View, uid: &str) {
         set_application_pods(view, "node1");
-        let status = json!({"hostIP": "192.0.2.1", "podIPs": [{"ip": "10.244.1.9"}]});
-        merge(
-            &mut known(&mut view.objects.all_pods)[0],
-            &json!({ "status": status }),
-        );
-        let member = json!({"Name": name, "Addr": address, "Status": 4});
-        agents(view).for_each(|agent| agent.failed_members = vec![typed(member.clone())]);
+        known(&mut view.objects.all_pods)[0].metadata.uid = Some("client".to_owned());
+        view.objects.unjoined_clients.insert(uid.to_owned());
     }
 
     fn set_unready_client(view: &mut View, created: &str, reason: &str) {

@@ -368,9 +368,9 @@ checks! {
     OpenApi Warning NotUrgent [Token, Services] exposure::open_to_some_networks,
         "A load balancer exposes Consul's API, without an ACL token, to some networks outside \
          the Kubernetes cluster.";
-    NotSynced Warning NotUrgent [AllPods, Token] applications::not_synced,
-        "Pods with Consul service annotations run on nodes without a Ready `convene sync`, or with \
-         a failed client, so their services may not be registered.";
+    NotSynced Warning NotUrgent [AllPods] applications::not_synced,
+        "Pods with Consul service annotations run on nodes without a Ready `convene sync`, or \
+         whose client is cut off from the servers, so their services may not be registered.";
     CpuLimit Warning NotUrgent [] manifests::cpu_limit,
         "A low CPU limit can throttle the leader until it loses leadership.";
 }
@@ -441,6 +441,11 @@ pub fn examine(view: &View) -> DoctorReport {
     // The checks read the catalog and autopilot's state from this server.
     if let Some((_, agent)) = view.most_current_server() {
         report.not_checked.extend(agent.failed_queries.clone());
+    }
+    if let Some(error) = &view.objects.client_probe_error {
+        report
+            .not_checked
+            .push(format!("whether every client has joined: {error}"));
     }
     if let Some(error) = &view.objects.consul_secure_log_error {
         report

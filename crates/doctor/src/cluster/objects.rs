@@ -67,6 +67,10 @@ pub struct Objects {
     pub nodes: Known<Vec<Node>>,
     /// The Pods in all namespaces that run Consul or `sync`, or that should be registered.
     pub all_pods: Known<Vec<Pod>>,
+    /// The UIDs of the Ready Pods of `sync` whose client fails its readiness probe.
+    pub unjoined_clients: BTreeSet<String>,
+    /// Why the probe of some client could not be run.
+    pub client_probe_error: Option<String>,
     /// The CronJobs that back up the cluster.
     pub backups: Known<Vec<CronJob>>,
     /// The backup volume, if `kubectl apply --prune` manages its PVC.

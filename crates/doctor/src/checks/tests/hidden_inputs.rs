@@ -15,7 +15,7 @@ const INPUTS: [(&str, ViewMutation); 15] = [
         for agent in agents(view) {
             (agent.raft, agent.members, agent.runtime_config) = (None, None, None);
             (agent.cleanup_dead_servers, agent.autopilot_health) = (None, None);
-            (agent.catalog, agent.failed_members) = (None, Vec::new());
+            agent.catalog = None;
             agent.why_incomplete = Some("denied".to_owned());
         }
     }),
