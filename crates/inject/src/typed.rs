@@ -57,7 +57,7 @@ impl TypedObjects {
             config_maps: Vec::new(),
             services: Vec::new(),
         };
-        if items(&set["spec"]["template"]["spec"]["containers"]).any(has_sign_of_consul) {
+        if workload_has_sign_of_consul(set) {
             objects.config_maps = config_maps.used_by(set).map(typed).collect();
         }
         objects
@@ -91,6 +91,11 @@ impl TypedObjects {
         let mut services = self.services.iter();
         services.find(|service| service.metadata.name.as_deref() == Some(name))
     }
+}
+
+/// Whether any container of a workload may run Consul. It is much faster than reading the workload.
+pub fn workload_has_sign_of_consul(workload: &Value) -> bool {
+    items(&workload["spec"]["template"]["spec"]["containers"]).any(has_sign_of_consul)
 }
 
 /// A quick test that errs towards yes. A container with a renamed image and a start script still

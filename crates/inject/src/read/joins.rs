@@ -1,7 +1,7 @@
 //! Finds the Services through which servers outside a StatefulSet join it.
 
 use super::Servers;
-use crate::typed::{ConfigMaps, TypedObjects, typed};
+use crate::typed::{ConfigMaps, TypedObjects, typed, workload_has_sign_of_consul};
 use crate::values::name;
 use convene_pod::Agent;
 use convene_pod::discovery::{hosts, is_headless, service_labels};
@@ -19,7 +19,7 @@ impl<'a> ServerJoins<'a> {
     pub fn all(manifest: &'a [Value], config_maps: &ConfigMaps) -> Vec<Self> {
         manifest
             .iter()
-            .filter(|object| object["spec"]["template"].is_object())
+            .filter(|object| workload_has_sign_of_consul(object))
             .filter_map(|workload| {
                 let objects = TypedObjects::read(workload, config_maps);
                 let agent = Servers::find(workload, manifest, &objects).ok()??.agent;
