@@ -10,7 +10,7 @@ const COMMIT_LENGTH: usize = 8;
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    // Without this test, git would report the commit of any repository above a package.
+    // Without this check, git would report the commit of any repository above a package.
     let commit = if Path::new(".git").exists() {
         commit_of_clone()
     } else {

@@ -30,6 +30,12 @@ pub fn service_selects(service: &Service, labels: &Labels) -> bool {
     selector.is_some_and(|it| it.iter().all(|(key, value)| labels.get(key) == Some(value)))
 }
 
+/// Whether a Service's selector has this label, with any value.
+pub fn selects_on_label(service: &Service, label: &str) -> bool {
+    let mut selector = service.spec.iter().flat_map(|spec| &spec.selector);
+    selector.any(|labels| labels.contains_key(label))
+}
+
 pub fn publishes_not_ready(service: &Service) -> bool {
     let spec = service.spec.as_ref();
     spec.and_then(|spec| spec.publish_not_ready_addresses) == Some(true)

@@ -8,7 +8,7 @@ use crate::agent::settings::Settings;
 use crate::cluster::View;
 use convene_kubernetes::pod::REACHABLE;
 use convene_pod::MIN_COVERED_REPLICAS;
-use convene_pod::discovery::{addresses_of_service, is_headless};
+use convene_pod::discovery::{addresses_of_service, is_headless, selects_on_label};
 use convene_report::Advice;
 use k8s_openapi::api::core::v1::Service;
 use kube::ResourceExt;
@@ -30,22 +30,19 @@ pub fn namesake_service(view: &View) -> Option<Finding> {
 }
 
 /// Whether Raft certainly does not depend on a Service. A headless or `ExternalName` Service passes
-/// every port.
+/// every port, and one that selects on `REACHABLE` is convene's.
 pub(super) fn has_other_purpose(view: &View, service: &Service) -> bool {
+    let is_alias = service.spec.iter().any(|spec| spec.external_name.is_some());
+    if is_alias || is_headless(service) || selects_on_label(service, REACHABLE) {
+        return false;
+    }
     let Some(rpc_port) = rpc_port(view) else {
         return false;
     };
     let mut ports = service.spec.iter().flat_map(|it| it.ports.iter().flatten());
     let has_rpc_port = ports
         .any(|it| it.port == i32::from(rpc_port) || view.objects.target_port(it) == Some(rpc_port));
-    let mut selectors = service.spec.iter().flat_map(|spec| &spec.selector);
-    let is_convenes = selectors.any(|labels| labels.contains_key(REACHABLE));
-    let is_alias = service.spec.iter().any(|spec| spec.external_name.is_some());
-    !has_rpc_port
-        && !is_convenes
-        && !is_alias
-        && !is_headless(service)
-        && !is_advertised(view, service)
+    !has_rpc_port && !is_advertised(view, service)
 }
 
 /// The servers' RPC port, unless a config file that could not be read may have changed it.

@@ -6,7 +6,7 @@ use super::namesake_service::has_other_purpose;
 use super::role_coverage::may_have_role;
 use crate::cluster::{Server, View};
 use convene_kubernetes::pod::{REACHABLE, addresses};
-use convene_pod::discovery::DiscoveryService;
+use convene_pod::discovery::{DiscoveryService, selects_on_label};
 use convene_pod::{Agent, Form, Setting, checks};
 use convene_report::{Advice, advice};
 use k8s_openapi::api::core::v1::{Container, Service};
@@ -72,8 +72,7 @@ pub fn per_pod_service<'a>(view: &View, server: &'a Server) -> Option<&'a Servic
     let Some(pod) = &server.pod else {
         return Some(service);
     };
-    let mut selector = service.spec.iter().flat_map(|spec| &spec.selector);
-    let is_unused = if selector.any(|labels| labels.contains_key(REACHABLE)) {
+    let is_unused = if selects_on_label(service, REACHABLE) {
         !pod.labels().contains_key(REACHABLE)
     } else {
         let advertised = server.addresses.first();

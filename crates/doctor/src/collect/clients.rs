@@ -20,16 +20,15 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Records the Ready clients that fail `/joined`, or why that is unknown.
 pub(super) async fn probe_clients(kube: &Kube, objects: &mut Objects) {
     let deadline = Instant::now() + TIMEOUT;
-    let mut results = stream::iter(objects.all_pods.items_or_empty())
-        .filter_map(async |pod| Some((pod, joined_port(pod)?)))
+    let pods = objects.all_pods.items_or_empty().iter();
+    let mut results = stream::iter(pods.filter_map(|pod| Some((pod, joined_port(pod)?))))
         .map(async |(pod, port)| {
             let kube = kube.in_namespace(&pod.namespace().unwrap_or_default());
             let target = format!("{}:{port}", pod.name_any());
             let result = timeout_at(deadline, kube.get_from_pod(&target, "/joined")).await;
             (pod, result)
         })
-        .buffer_unordered(MAX_CONCURRENT_PROBES)
-        .boxed_local();
+        .buffer_unordered(MAX_CONCURRENT_PROBES);
     while let Some((pod, result)) = results.next().await {
         match result {
             Ok(Ok(_)) => {}

@@ -28,25 +28,29 @@ impl<'a> ServerJoins<'a> {
                 Some(Self {
                     workload,
                     sources,
-                    expect: expect(&agent),
+                    expect: expected_servers(&agent),
                 })
             })
             .collect()
     }
 
-    /// Whether a source names this Service of the StatefulSet `set`, or a Pod behind it.
-    fn names(&self, service: &Value, set: &Value) -> bool {
+    /// Whether these servers join this Service of the StatefulSet `set`, or a Pod behind it.
+    fn joins_through(&self, service: &Value, set: &Value) -> bool {
         let own_namespace = self.workload["metadata"]["namespace"].as_str();
         let service_namespace = service["metadata"]["namespace"].as_str();
         self.sources.iter().flat_map(|it| hosts(it)).any(|host| {
             let mut labels = service_labels(host, name(set));
-            labels.next() == Some(name(service))
-                && (labels.next().or(own_namespace))
-                    .filter(|namespace| !namespace.contains('$'))
-                    .zip(service_namespace)
-                    .is_none_or(|(one, other)| one == other)
-                // A name such as `consul.example.com` is outside the cluster.
-                && labels.next().is_none_or(|it| ["svc", ""].contains(&it) || it.contains('$'))
+            let is_same_name = labels.next() == Some(name(service));
+            let namespace = labels.next().or(own_namespace);
+            let may_be_same_namespace = namespace
+                .filter(|namespace| !namespace.contains('$'))
+                .zip(service_namespace)
+                .is_none_or(|(one, other)| one == other);
+            // A name such as `consul.example.com` is outside the cluster.
+            let may_be_in_cluster = labels
+                .next()
+                .is_none_or(|it| ["svc", ""].contains(&it) || it.contains('$'));
+            is_same_name && may_be_same_namespace && may_be_in_cluster
         })
     }
 }
@@ -54,7 +58,7 @@ impl<'a> ServerJoins<'a> {
 /// Returns the headless Services through which other servers join these, if these are too few to
 /// form a cluster alone.
 pub fn services_that_peers_need(servers: &Servers, all: &[ServerJoins]) -> Vec<String> {
-    let own_expect = expect(&servers.agent);
+    let own_expect = expected_servers(&servers.agent);
     let peers: Vec<&ServerJoins> = all
         .iter()
         .filter(|other| !std::ptr::eq(other.workload, servers.set))
@@ -62,14 +66,18 @@ pub fn services_that_peers_need(servers: &Servers, all: &[ServerJoins]) -> Vec<S
         .collect();
     servers
         .siblings("Service")
-        .filter(|service| peers.iter().any(|peer| peer.names(service, servers.set)))
+        .filter(|service| {
+            peers
+                .iter()
+                .any(|peer| peer.joins_through(service, servers.set))
+        })
         .filter(|service| is_headless(&typed(service)) && servers.is_behind(service))
         .map(|service| name(service).to_owned())
         .collect()
 }
 
 /// The number of servers that a new cluster needs.
-fn expect(agent: &Agent) -> Option<usize> {
+fn expected_servers(agent: &Agent) -> Option<usize> {
     let expect = agent.convene().expect.map(i64::from);
     let expect = expect.or(agent.config.number("bootstrap_expect"))?;
     usize::try_from(expect).ok().filter(|count| *count > 0)
