@@ -202,6 +202,7 @@ fn failed_watch_is_logged_with_its_reason() {
 fn denied_watch_is_an_error_and_an_outage_keeps_the_checks_passing() {
     for (status, reason, level, next_status) in [
         (403, "KubernetesForbidden", "ERROR", None),
+        (401, "KubernetesUnavailable", "ERROR", None),
         // An API server that restarts without etcd.
         (401, "KubernetesUnavailable", "ERROR", Some(503)),
         (503, "KubernetesUnavailable", "WARN", Some(503)),
