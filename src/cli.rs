@@ -204,6 +204,20 @@ pub struct RunArgs {
         help_heading = "Supervision"
     )]
     pub refuse_reads_until_ready: Option<bool>,
+    /// Whether a restarting server withdraws from the clients' server lists
+    ///
+    /// Client agents then stop using the server before it stops, and its locks last for 24 s
+    /// instead of 6 s.
+    #[arg(
+        long,
+        env = "CONVENE_WITHDRAW",
+        value_name = "BOOL",
+        default_value = "true",
+        action = ArgAction::Set,
+        value_parser = values::boolean,
+        help_heading = "Shutdown"
+    )]
+    pub withdraw: bool,
     /// The agent's command
     ///
     /// For example: consul agent -server -data-dir=/consul/data

@@ -15,7 +15,7 @@ use crate::lifecycle::run::{
 };
 use crate::lifecycle::start::read_limit::LimitOptions;
 use crate::lifecycle::worker::VolumeWorker;
-use crate::settings::args::StartArgs;
+use crate::settings::args::{ShutdownArgs, StartArgs};
 use crate::settings::{Config, Environment, Resolved, Role, StartedAgent, data_dir_of};
 use convene_consul::config::DEFAULT_DATA_DIR;
 use convene_consul::config::command::AgentCommand;
@@ -73,7 +73,10 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
         probe_port: args.probe_port,
         auto_repair: args.auto_repair,
         refuse_reads_until_ready: args.refuse_reads_until_ready,
-        shutdown: args.shutdown,
+        shutdown: ShutdownArgs {
+            may_withdraw: args.withdraw,
+            ..args.shutdown
+        },
     };
     run_agent(signals, worker, disk, &command, &options).await
 }

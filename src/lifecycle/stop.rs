@@ -7,8 +7,9 @@
 //! go down at a time. Without RBAC permissions there is no lock.
 //!
 //! [`cause`], `observe` and `commits` collect what the rules read. `steps` and [`leadership`] carry
-//! out their steps, and `leave` or `keep_vote` their verdict. `revert` hands the server back to
-//! plain Consul. Clients bypass all of this: see `self_leave`.
+//! out their steps, and `leave` or `keep_vote` their verdict. `withdrawal` moves the clients off a
+//! restarting server, and `revert` hands the server back to plain Consul. Clients bypass all of
+//! this: see `self_leave`.
 
 pub mod cause;
 mod commits;
@@ -20,6 +21,7 @@ mod observe;
 mod revert;
 mod self_leave;
 mod steps;
+mod withdrawal;
 
 use crate::lifecycle::cluster::autopilot::disable_cleanup;
 use crate::lifecycle::cluster::record::update_volume;
@@ -49,6 +51,7 @@ use std::time::Duration;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
+use withdrawal::Withdrawal;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a change to autopilot's settings may delay the shutdown.
@@ -77,7 +80,6 @@ impl Trigger {
 }
 
 /// The result of [`shut_down`], and how the caller should stop the agent.
-#[derive(Debug)]
 pub struct ShutdownOutcome {
     /// The signal that stops the agent.
     pub signal: Signal,
@@ -88,6 +90,8 @@ pub struct ShutdownOutcome {
     /// Set if the agent exited in the middle of its leave. A restarted agent can complete the leave
     /// if its API is up before this time.
     pub resume_leave_before: Option<Instant>,
+    /// Set if the server has withdrawn from the clients, which must be repeated after the exit.
+    pub withdrawal: Option<Withdrawal>,
 }
 
 impl Default for ShutdownOutcome {
@@ -98,6 +102,7 @@ impl Default for ShutdownOutcome {
             kill_after: KILL_AFTER,
             result: Ok(()),
             resume_leave_before: None,
+            withdrawal: None,
         }
     }
 }
@@ -123,6 +128,9 @@ struct Shutdown<'a> {
     /// Whether an Event has reported that the quorum depends on this waiting server.
     has_published_wait: bool,
     leave_status: LeaveStatus,
+    may_withdraw: bool,
+    /// See [`ShutdownOutcome::withdrawal`].
+    withdrawal: Option<Withdrawal>,
     /// A summary of each step, for the final Event.
     steps: Vec<String>,
     /// How long each step took, in seconds, for the metrics.
@@ -159,6 +167,7 @@ pub async fn shut_down(
     ShutdownOutcome {
         result: result.map(drop),
         resume_leave_before: shutdown.resume_leave_before(),
+        withdrawal: shutdown.withdrawal,
         ..ShutdownOutcome::default()
     }
 }
@@ -267,6 +276,8 @@ impl<'a> Shutdown<'a> {
             may_break_quorum: false,
             has_published_wait: false,
             leave_status: LeaveStatus::StillVoter,
+            may_withdraw: args.may_withdraw,
+            withdrawal: None,
             steps: Vec::new(),
             durations: BTreeMap::new(),
         }

@@ -112,6 +112,10 @@ pub struct ShutdownArgs {
         help_heading = "Shutdown"
     )]
     pub grace_period: Duration,
+    /// Set by `convene run --withdraw`. A preStop hook could not repeat the withdrawal after the
+    /// agent's exit.
+    #[arg(skip)]
+    pub may_withdraw: bool,
 }
 
 fn parse_nameserver(text: &str) -> Result<SocketAddr, AddrParseError> {

@@ -20,6 +20,7 @@
 //! | | `fsm_pending` counts queued batches of up to 64 entries | `Stats` in raft's `api.go`, `processLogs` in `raft.go` |
 //! | | a candidate can report a leader after a transfer | `appendEntries` in `raft.go` |
 //! | `agent/self`, other fields | `NodeName`, `NodeID`, `Server`, `LeaveOnTerm`, `SkipLeaveOnInt`, `RPCBindAddr`, `Member` | `gossip::members_report_joins_failures_and_leaves` |
+//! | | the stat `agent.services` | `server_fails_as_without_convene_if_it_has_a_service_or_the_flag_is_off` |
 //! | | `ACLsEnabled` | `acls::acls_deny_some_requests_and_filter_others` |
 //! | config files and flags | every spelling of a setting, and their precedence | `config::every_spelling_is_read_as_consul_reads_it` |
 //! | | an empty list or `-config-format` has no effect, and paths are not trimmed | `config::empty_values_and_white_space_are_read_as_consul_reads_them` |
@@ -38,6 +39,8 @@
 //! | members, LAN and WAN | `Status`, the tags `role`, `id` and `build`; `serfHealth`; `force-leave` | `gossip::members_report_joins_failures_and_leaves` |
 //! | | the tags `read_replica` and `nonvoter` (Enterprise) | `setupSerfConfig` in `server_serf.go` |
 //! | gossip port | a member is alive, suspect, dead or left | the tests in `run/new_address.rs` |
+//! | | older news is ignored, an unconfirmed suspicion lasts longest, an agent refutes both | `withdrawal::leader_keeps_a_suspect_that_the_others_list_as_left` |
+//! | | a client drops a server that has left, but keeps its dead connection | `withdrawal::client_drops_a_server_that_has_left_but_keeps_its_connection` |
 //! | `agent/join` | differing or missing gossip keys | `gossip::rejected_agents_report_the_cause` |
 //! | | Serf has shut down | `gossip::members_report_joins_failures_and_leaves` |
 //! | autopilot | `CleanupDeadServers` | `raft::server_reports_its_raft_state` |
@@ -62,8 +65,10 @@ mod config;
 mod gossip;
 mod log;
 mod raft;
+mod withdrawal;
 
 use convene_consul::credentials::Secret;
+use convene_consul::gossip::{Encryption, GossipMember, exchange};
 use convene_consul::rpc::Connection;
 use convene_consul::{AgentClient, Error};
 use serde_json::{Value, json};
@@ -95,6 +100,30 @@ pub fn write_peers_json(server: &LocalServer, others: &[Value]) {
     let own = json!({"id": node_id(server), "address": rpc_address(server)});
     let peers = json!([&[own], others].concat());
     fs::write(server.data.join("raft/peers.json"), peers.to_string()).unwrap();
+}
+
+/// Pushes `updates` to an agent's gossip port, and returns its members from before the updates.
+fn push_pull(
+    agent: &LocalServer,
+    encryption: &Encryption,
+    updates: &[GossipMember],
+) -> Vec<GossipMember> {
+    agent.until("the gossip port", || {
+        runtime().block_on(async {
+            let stream = tokio::net::TcpStream::connect((agent.ip, 8301))
+                .await
+                .ok()?;
+            exchange(stream, encryption, updates).await.ok()
+        })
+    })
+}
+
+/// Waits until an agent's gossip has an entry for the member `name`, and returns it.
+pub fn gossip_entry(agent: &LocalServer, name: &str, encryption: &Encryption) -> GossipMember {
+    agent.until(name, || {
+        let mut members = push_pull(agent, encryption, &[]).into_iter();
+        members.find(|member| member.name == name)
+    })
 }
 
 fn node_id(agent: &LocalServer) -> String {

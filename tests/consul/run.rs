@@ -28,6 +28,7 @@ mod stale_data;
 mod stateful_sets;
 mod stuck;
 mod unchanged;
+mod withdrawal;
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};

@@ -1,7 +1,8 @@
 //! Exchanges member state with an agent over its gossip port, as agents do during a join.
 //!
-//! This implements memberlist's TCP push/pull protocol (`net.go` in memberlist 0.5.2). A message is
-//! a type byte followed by MessagePack values. It may be compressed and then encrypted.
+//! This implements memberlist's TCP push/pull protocol and one of its UDP messages (`net.go` in
+//! memberlist 0.5.2). A message is a type byte followed by MessagePack values. It may be compressed
+//! and then encrypted.
 
 #[cfg(test)]
 mod tests;
@@ -21,6 +22,7 @@ use weezl::{BitOrder, LzwStatus};
 /// The file in which Consul keeps the gossip keys, relative to the data directory.
 pub const KEYRING: &str = "serf/local.keyring";
 /// memberlist's message types.
+const DEAD: u8 = 5;
 const PUSH_PULL: u8 = 6;
 const COMPRESSED: u8 = 9;
 const ENCRYPTED: u8 = 10;
@@ -104,10 +106,24 @@ struct Compressed {
     buf: ByteBuf,
 }
 
-/// The member tags that convene reads. `id` is the node ID.
-#[derive(Deserialize)]
+/// Reports that `node` has failed, or that it has left if the report is `from` itself.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Dead<'a> {
+    incarnation: u32,
+    node: &'a str,
+    from: &'a str,
+}
+
+/// The member tags that convene reads.
+#[derive(Default, Deserialize)]
 struct Tags {
-    id: String,
+    /// The node ID.
+    id: Option<String>,
+    /// `consul` for a server, and `node` for a client.
+    role: Option<String>,
+    /// A server's RPC port.
+    port: Option<String>,
 }
 
 /// Pushes `updates` to an agent, which gossips them to the pool, and returns the agent's member
@@ -129,6 +145,25 @@ pub async fn exchange(
         return Err(Error::TooLarge);
     }
     decode_members(&decompress(encryption.open(response)?)?)
+}
+
+/// Returns the UDP packet that tells an agent that the member `name` has left.
+pub fn left_packet(
+    name: &str,
+    incarnation: u32,
+    encryption: &Encryption,
+) -> Result<Vec<u8>, Error> {
+    let dead = Dead {
+        incarnation,
+        node: name,
+        from: name,
+    };
+    let mut message = vec![DEAD];
+    rmp_serde::encode::write_named(&mut message, &dead).map_err(io::Error::other)?;
+    match encryption.outgoing_key()? {
+        Some(key) => encrypt(&key, &[], message),
+        None => Ok(message),
+    }
 }
 
 fn encode_members(members: &[GossipMember]) -> io::Result<Vec<u8>> {
@@ -186,25 +221,23 @@ fn decompress(message: Vec<u8>) -> Result<Vec<u8>, Error> {
 }
 
 impl Encryption {
-    /// Encrypts an outgoing message, unless this config sends plaintext.
-    fn seal(&self, mut message: Vec<u8>) -> Result<Vec<u8>, Error> {
-        let key = match self.keys.first() {
-            Some(key) if !self.sends_plain => key,
-            _ => return Ok(message),
+    /// The key that encrypts outgoing messages. `None` if this config sends plaintext.
+    fn outgoing_key(&self) -> Result<Option<LessSafeKey>, Error> {
+        let key = self.keys.first().filter(|_| !self.sends_plain);
+        key.map(|key| cipher(key).ok_or(Error::UnusableKey))
+            .transpose()
+    }
+
+    /// Encrypts an outgoing TCP message, unless this config sends plaintext.
+    fn seal(&self, message: Vec<u8>) -> Result<Vec<u8>, Error> {
+        let Some(key) = self.outgoing_key()? else {
+            return Ok(message);
         };
-        let key = cipher(key).ok_or(Error::UnusableKey)?;
         // The version byte, the nonce, the ciphertext and the authentication tag.
         let length = 1 + NONCE_LEN + message.len() + key.algorithm().tag_len();
         let length = u32::try_from(length).map_err(io::Error::other)?;
         let header = [&[ENCRYPTED][..], &length.to_be_bytes()].concat();
-        let mut nonce = [0; NONCE_LEN];
-        aws_lc_rs::rand::fill(&mut nonce)
-            .and_then(|()| {
-                let nonce = Nonce::assume_unique_for_key(nonce);
-                key.seal_in_place_append_tag(nonce, Aad::from(&header), &mut message)
-            })
-            .map_err(|_| io::Error::other("could not encrypt the message"))?;
-        Ok([&header[..], &[ENCRYPTION_VERSION], &nonce, &message].concat())
+        encrypt(&key, &header, message)
     }
 
     /// Decrypts an incoming message. Plaintext is returned unchanged if this config accepts it.
@@ -231,6 +264,18 @@ impl Encryption {
     }
 }
 
+/// Returns `header`, which is authenticated but not encrypted, followed by the encrypted `message`.
+fn encrypt(key: &LessSafeKey, header: &[u8], mut message: Vec<u8>) -> Result<Vec<u8>, Error> {
+    let mut nonce = [0; NONCE_LEN];
+    aws_lc_rs::rand::fill(&mut nonce)
+        .and_then(|()| {
+            let nonce = Nonce::assume_unique_for_key(nonce);
+            key.seal_in_place_append_tag(nonce, Aad::from(header), &mut message)
+        })
+        .map_err(|_| io::Error::other("could not encrypt the message"))?;
+    Ok([header, &[ENCRYPTION_VERSION], &nonce, &message].concat())
+}
+
 /// Returns the cipher for a key of 16, 24 or 32 bytes.
 fn cipher(key: &[u8]) -> Option<LessSafeKey> {
     [&AES_128_GCM, &AES_192_GCM, &AES_256_GCM]
@@ -245,9 +290,33 @@ impl GossipMember {
         Some(SocketAddr::new(ip_from_octets(&self.addr)?, self.port))
     }
 
+    fn tags(&self) -> Tags {
+        let encoded = self.meta.strip_prefix(&[TAGS_MAGIC]);
+        let tags = encoded.and_then(|mut encoded| decode(&mut encoded).ok());
+        tags.unwrap_or_default()
+    }
+
     pub fn node_id(&self) -> Option<String> {
-        let Tags { id } = decode(&mut self.meta.strip_prefix(&[TAGS_MAGIC])?).ok()?;
-        Some(id)
+        self.tags().id
+    }
+
+    pub fn is_client(&self) -> bool {
+        self.tags().role.is_some_and(|role| role == "node")
+    }
+
+    /// The address of a server's RPC port, which is also its address in Raft.
+    pub fn rpc_address(&self) -> Option<SocketAddr> {
+        let port = self.tags().port?.parse().ok()?;
+        Some(SocketAddr::new(self.address()?.ip(), port))
+    }
+
+    /// Returns an update that gives this member another state and incarnation.
+    pub fn update(&self, state: MemberState, incarnation: u32) -> Self {
+        Self {
+            state,
+            incarnation,
+            ..self.clone()
+        }
     }
 
     /// Whether Consul considers the member alive, which includes suspected members.
@@ -277,21 +346,16 @@ impl GossipMember {
 
     /// Returns the updates that mark this member as `left`.
     pub fn leave_updates(&self) -> Vec<Self> {
-        let update = |state, incarnation| Self {
-            state,
-            incarnation,
-            ..self.clone()
-        };
         match self.state {
             // Reuse the incarnation, so that agents ignore this update if the member has since
             // refuted its failure.
             MemberState::Alive | MemberState::Suspect => {
-                vec![update(MemberState::Left, self.incarnation)]
+                vec![self.update(MemberState::Left, self.incarnation)]
             }
             // memberlist has no transition from dead to left, so mark the member as alive first.
             // Consul treats the alive update as a join from the member's address.
             MemberState::Dead => [MemberState::Alive, MemberState::Left]
-                .map(|state| update(state, self.incarnation.saturating_add(1)))
+                .map(|state| self.update(state, self.incarnation.saturating_add(1)))
                 .into(),
             MemberState::Left => Vec::new(),
         }

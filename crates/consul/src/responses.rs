@@ -246,6 +246,11 @@ impl AgentSelf {
         known_position((term, self.numeric_raft_stat("last_log_index")?))
     }
 
+    /// How many services are registered with this agent, including those that ACLs hide.
+    pub fn service_count(&self) -> Option<u64> {
+        self.stats.get("agent")?.get("services")?.parse().ok()
+    }
+
     fn raft_stat(&self, key: &str) -> Option<&str> {
         self.stats.get("raft")?.get(key).map(String::as_str)
     }

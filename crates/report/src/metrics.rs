@@ -104,7 +104,8 @@ impl Metrics {
         let help = "The duration of each step of the last restart: lock (waiting for the restart \
                     lock), voters (waiting until the cluster would keep quorum without this \
                     server), leadership (transferring leadership), service (removing the Pod from \
-                    its Service) and start (from startup until the server was ready)";
+                    its Service), withdrawal (moving the client agents to other servers) and start \
+                    (from startup until the server was ready)";
         registry.register("restart_step_seconds", help, self.restart_step.clone());
         registry.register(
             "joins",

@@ -43,7 +43,7 @@
 //! | A lagging voter broke that majority, and recovered less than 3 s ago. | Keep waiting. |
 //! | The wait for that majority times out: near the end of the grace period, after 10 s without a leader, or after 10 s in which the local agent is frozen or cannot be queried. Outside Kubernetes it times out after 2 s, unless a server is joining. | Stop as in the last row, with a warning. |
 //! | This server had to wait for that majority. | Request the lock again, because another server may have taken it over. |
-//! | Otherwise. | Transfer leadership, remove the Pod from its per-Pod Service, and stop. |
+//! | Otherwise. | Transfer leadership, remove the Pod from its per-Pod Service, [withdraw](withdrawal) the server from the clients, and stop. |
 //!
 //! # Leave: the server is removed from the Raft configuration
 //!
@@ -113,6 +113,7 @@ pub mod siblings;
 pub mod stall;
 pub mod timing;
 pub mod wait;
+pub mod withdrawal;
 
 pub use next_leader::NextLeader;
 

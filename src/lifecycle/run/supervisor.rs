@@ -140,6 +140,9 @@ impl<'a> Supervisor<'a> {
         match self.while_stopping(steps.as_mut()).await {
             Some(outcome) => {
                 self.stop(outcome.signal, outcome.kill_after).await;
+                if let Some(withdrawal) = &outcome.withdrawal {
+                    withdrawal.repeat().await;
+                }
                 Some(outcome)
             }
             None => timeout(STEPS_AFTER_EXIT_TIMEOUT, steps).await.ok(),

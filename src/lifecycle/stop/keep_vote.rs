@@ -4,6 +4,7 @@ use super::{POLL_INTERVAL, Shutdown, leave_failure};
 use crate::lifecycle::observe::port;
 use convene_report::{Failure, Reason};
 use convene_rules::stop::cause::{Cause, ShutdownMode};
+use convene_rules::stop::withdrawal::is_planned_restart;
 use convene_rules::stop::{CancelReason, KeepVoteReason, NextLeader};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -17,13 +18,13 @@ impl Shutdown<'_> {
     pub(super) async fn keep_vote(&mut self, why: KeepVoteReason) -> Result<Reason, Failure> {
         match why {
             KeepVoteReason::RestartIsSafe | KeepVoteReason::AddressesChanged => {
-                self.restart().await
+                self.restart(why).await
             }
             KeepVoteReason::QuorumUnconfirmed => {
                 self.may_break_quorum = true;
                 self.steps
                     .push("could not confirm a quorum without this server".to_owned());
-                self.restart().await
+                self.restart(why).await
             }
             KeepVoteReason::NotInCluster => Ok(Reason::Restarting),
 
@@ -65,14 +66,14 @@ impl Shutdown<'_> {
     }
 
     /// Finishes the shutdown of a server that is expected to return to a running cluster.
-    async fn restart(&mut self) -> Result<Reason, Failure> {
+    async fn restart(&mut self, why: KeepVoteReason) -> Result<Reason, Failure> {
         let lock_finished_at =
             self.started + self.progress.lock().finished_at().unwrap_or_default();
         // Report the wait for the other voters only if it took noticeable time.
         if lock_finished_at.elapsed() >= POLL_INTERVAL * 2 {
             self.record_step("voters", &self.voter_summary(), lock_finished_at);
         }
-        let _ = timeout_at(self.deadline(), self.prepare_restart()).await;
+        let _ = timeout_at(self.deadline(), self.prepare_restart(why)).await;
         match self.progress.cancel_reason() {
             Some(CancelReason::LockHeld) => {
                 return Err(leave_failure("another server holds the lock"));
@@ -88,7 +89,7 @@ impl Shutdown<'_> {
     }
 
     /// Runs the final steps of a restart, once it is this server's turn.
-    async fn prepare_restart(&mut self) {
+    async fn prepare_restart(&mut self, why: KeepVoteReason) {
         // Skip these steps on a leader that cannot commit. It cannot transfer leadership either,
         // and writes are down until it exits.
         let is_stalled_leader =
@@ -98,6 +99,9 @@ impl Shutdown<'_> {
                 .await;
             if self.mode() == ShutdownMode::Restart && self.cause != Cause::Unknown {
                 self.remove_from_service().await;
+            }
+            if self.may_withdraw && is_planned_restart(why, self.mode(), self.cause) {
+                self.withdraw().await;
             }
         }
         let step_durations = std::mem::take(&mut self.durations);

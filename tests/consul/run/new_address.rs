@@ -17,7 +17,7 @@ use support::server::{LocalServer, new_ip};
 use support::stateful_set::{delete, form, installed};
 use support::subcommands::init;
 
-const OLD_KEY: &str = "AQEBAQEBAQEBAQEBAQEBAQ==";
+pub const OLD_KEY: &str = "AQEBAQEBAQEBAQEBAQEBAQ==";
 
 pub const NEW_KEY: &str = "AgICAgICAgICAgICAgICAgICAgICAgICAgICAgICAgI=";
 

@@ -353,7 +353,8 @@ checks! {
         "With this Consul version, some application writes fail with HTTP 500.";
     LocksWithClients Warning NotUrgent [Token] agents::locks_with_clients,
         "The servers raise `suspicion_mult` so that applications keep their locks during a slow \
-         server restart, but the setting has no effect while clients are in the gossip pool.";
+         server restart, but clients in the gossip pool override the setting, unless the server \
+         has withdrawn from them.";
     PreStopLeave Warning NotUrgent [Services] services::pre_stop_leave,
         "A server leaves the cluster on every restart, although its address is stable.";
     DisruptionBudget Warning NotUrgent [DisruptionBudgets] manifests::no_disruption_budget,

@@ -1,0 +1,241 @@
+//! Tests that a restarting server withdraws from plain clients, and keeps its sessions.
+
+use super::new_address::{NEW_KEY, OLD_KEY};
+use super::pods::{FAILED, TOKEN, status};
+use crate::consul::contract::gossip_entry;
+use convene_consul::gossip::{Encryption, MemberState};
+use reqwest::Method;
+use serde_json::{Value, json};
+use std::iter::zip;
+use support::command::consul_binary;
+use support::local_cluster::{
+    SLOW_ELECTIONS, create_certificates, sort_leader_first, start_with, three_servers,
+    until_all_ready, until_voters,
+};
+use support::server::LocalServer;
+
+const ALIVE: u8 = 1;
+/// The servers never end a suspicion themselves, so a slow machine cannot cost a session. The
+/// clients' timeout still applies to a server that has not withdrawn.
+const PATIENT: &str = "-hcl=gossip_lan { suspicion_mult = 1000 }";
+
+struct Cluster {
+    servers: [LocalServer; 3],
+    clients: [LocalServer; 2],
+    options: [String; 2],
+    flags: Vec<String>,
+}
+
+impl Cluster {
+    /// Starts three servers and two plain clients, all with these agent flags.
+    fn form(flags: &[&str]) -> Self {
+        let (servers, options) = three_servers();
+        let mut cluster = Self {
+            servers,
+            clients: ["client-0", "client-1"].map(LocalServer::new),
+            options,
+            flags: flags.iter().map(ToString::to_string).collect(),
+        };
+        for number in 0..3 {
+            cluster.servers[number]
+                .set("CONSUL_HTTP_TOKEN", TOKEN)
+                .token = TOKEN;
+            cluster.start(number);
+        }
+        until_all_ready(&cluster.servers);
+        let join = format!("-retry-join={}", cluster.servers[0].ip);
+        for client in &mut cluster.clients {
+            let node = format!("-node={}", client.name);
+            client.token = TOKEN;
+            client.run_plain(&consul_binary(), &[&[&*node, &join], flags].concat());
+        }
+        cluster.until_all_alive();
+        cluster
+    }
+
+    fn start(&mut self, number: usize) {
+        let flags = self.flags.iter().map(String::as_str);
+        let flags: Vec<_> = flags.chain([SLOW_ELECTIONS, PATIENT]).collect();
+        start_with(
+            &mut self.servers[number],
+            &consul_binary(),
+            &self.options,
+            &flags,
+        );
+    }
+
+    /// Waits until every agent lists all five as alive, and sorts the leader first.
+    fn until_all_alive(&mut self) {
+        for agent in self.servers.iter().chain(&self.clients) {
+            agent.until("five live members", || {
+                let members = agent.get("/v1/agent/members");
+                let alive = members
+                    .as_array()?
+                    .iter()
+                    .filter(|it| it["Status"] == ALIVE);
+                (alive.count() == 5).then_some(())
+            });
+        }
+        self.servers.iter().for_each(|it| until_voters(it, 3));
+        sort_leader_first(&mut self.servers);
+    }
+
+    fn restart(&mut self, number: usize) {
+        self.start(number);
+        self.servers[number].until_logged("Ready");
+        self.until_all_alive();
+    }
+
+    /// Stops a server that has a session and a connection from each client. Returns the path of the
+    /// session, and why the server did not withdraw.
+    fn stop(&mut self, number: usize) -> (String, Option<Value>) {
+        loop {
+            let server = &mut self.servers[number];
+            let session = server.until("a session", || {
+                server
+                    .agent()
+                    .request_json(Method::PUT, "/v1/session/create", "{}")
+            });
+            for client in &self.clients {
+                on_each_server(client, || client.agent().has("key"));
+            }
+            assert_eq!(server.stop(), 0);
+            let mut log = server.log_since_start().into_iter();
+            let why = log
+                .find(|line| line["reason"] == "NotWithdrawn")
+                .map(|line| line["why"].clone());
+            let path = format!(
+                "/v1/session/info/{}?consistent",
+                session["ID"].as_str().unwrap()
+            );
+            // On a busy machine, the withdrawal's short timeouts can expire.
+            if why
+                .as_ref()
+                .is_none_or(|why| why.as_str().unwrap().starts_with("Obstacle"))
+            {
+                return (path, why);
+            }
+            self.restart(number);
+        }
+    }
+
+    fn has_session(&self, path: &str) -> bool {
+        let client = &self.clients[0];
+        client.until("the session's state", || client.agent().get(path)) != json!([])
+    }
+
+    /// Waits until the first client has given up on a stopped server, and returns its entry's state.
+    fn final_state(&self, number: usize, encryption: &Encryption) -> MemberState {
+        let (client, name) = (&self.clients[0], &self.servers[number].name);
+        client.until("the failure", || {
+            (status(client, name) == FAILED).then_some(())
+        });
+        gossip_entry(client, name, encryption).state
+    }
+}
+
+/// Calls `request` three times, and moves the client to its next server after each.
+fn on_each_server(client: &LocalServer, request: impl Fn() -> bool) -> [bool; 3] {
+    [(); 3].map(|()| {
+        let result = request();
+        client.agent().status("/v1/catalog/nodes?dc=nowhere");
+        result
+    })
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn follower_and_leader_withdraw_with_acls_and_tls_during_a_key_rotation() {
+    let directory = tempfile::tempdir().unwrap();
+    create_certificates(&consul_binary(), directory.path());
+    let files = directory.path().display();
+    let security = format!(
+        r#"-hcl=tls {{ internal_rpc {{ verify_incoming = true, verify_outgoing = true,
+             verify_server_hostname = true, ca_file = "{files}/consul-agent-ca.pem",
+             cert_file = "{files}/dc1-server-consul-0.pem",
+             key_file = "{files}/dc1-server-consul-0-key.pem" }} }}
+           acl {{ enabled = true, default_policy = "deny",
+             tokens {{ initial_management = "{TOKEN}", agent = "{TOKEN}" }} }}"#
+    );
+    let mut cluster = Cluster::form(&[&security, "-encrypt", OLD_KEY]);
+    let encryption = Encryption {
+        keys: vec![vec![1; 16], vec![2; 32]],
+        ..Encryption::default()
+    };
+    // The new key is installed before the follower's restart, and in use before the leader's.
+    for (number, rotation_step) in zip([1, 0], [Method::POST, Method::PUT]) {
+        let (first, key) = (&cluster.servers[0], json!({"Key": NEW_KEY}).to_string());
+        first.until("the keyring", || {
+            let response = first
+                .agent()
+                .send(rotation_step.clone(), "/v1/operator/keyring", &key);
+            response.filter(|(status, _)| *status == 200)
+        });
+        let (session, why) = cluster.stop(number);
+        assert_eq!(why, None);
+        assert_eq!(cluster.final_state(number, &encryption), MemberState::Left);
+        for client in &cluster.clients {
+            assert_eq!(
+                on_each_server(client, || client.agent().put("key", "x")),
+                [true; 3]
+            );
+        }
+        let (stopped, leader) = (&cluster.servers[number], cluster.clients[0].until_leader());
+        let leader = cluster.servers.iter().find(|it| it.ip == leader).unwrap();
+        let entry = gossip_entry(leader, &stopped.name, &encryption);
+        assert_eq!(entry.state, MemberState::Suspect);
+        assert!(stopped.json("convene/state.json")["last_restart"]["withdrawal"].is_number());
+        cluster.restart(number);
+        assert!(cluster.has_session(&session));
+    }
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn withdrawn_server_returns_after_the_leader_has_crashed() {
+    let mut cluster = Cluster::form(&[]);
+    assert_eq!(cluster.stop(1).1, None);
+    cluster.servers[0].kill();
+    cluster.start(1);
+    let returned = &cluster.servers[1];
+    for agent in cluster.servers[1..].iter().chain(&cluster.clients) {
+        agent.until("the server that returned", || {
+            (status(agent, &returned.name) == ALIVE).then_some(())
+        });
+    }
+    cluster.clients[0].put("key", "x");
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn server_fails_as_without_convene_if_it_has_a_service_or_the_flag_is_off() {
+    let mut cluster = Cluster::form(&[]);
+    let assert_fails = |cluster: &mut Cluster, number, expected: Option<&str>| {
+        let (session, why) = cluster.stop(number);
+        assert_eq!(why, expected.map(Value::from));
+        assert_eq!(
+            cluster.final_state(number, &Encryption::default()),
+            MemberState::Dead
+        );
+        cluster.clients[0].until("the session's end", || {
+            (!cluster.has_session(&session)).then_some(())
+        });
+    };
+    let (server, service) = (&cluster.servers[1], r#"{"Name": "web"}"#);
+    server.until("the service", || {
+        let response = server
+            .agent()
+            .send(Method::PUT, "/v1/agent/service/register", service);
+        response.filter(|(status, _)| *status == 200)
+    });
+    assert_fails(&mut cluster, 1, Some("Obstacle(HasServices)"));
+
+    // With the flag on, this server would log its obstacle again.
+    let name = cluster.servers[1]
+        .set("CONVENE_WITHDRAW", "false")
+        .name
+        .clone();
+    cluster.restart(1);
+    let number = cluster.servers.iter().position(|it| it.name == name);
+    assert_fails(&mut cluster, number.unwrap(), None);
+}
