@@ -10,7 +10,7 @@ BINARY = $(TARGET)/$(HOST)/release/convene
 # `$(call ON_CLUSTER,FLAG)` passes a flag to that script.
 ON_CLUSTER = variables=$$(tests/e2e/images $(1)); eval "$$variables";
 
-.PHONY: help demo test e2e e2e-core bench-cluster bench-node bench-idle bench-inject bench-backup bench-rescue chaos mutants reference lint static clean
+.PHONY: help demo test e2e e2e-core bench-cluster bench-node bench-idle bench-inject bench-backup bench-rescue bench-snapshot chaos mutants reference lint static clean
 
 help: ## list these targets
 	@sed -n 's/^\([a-z0-9-]*\):.*## /make \1\t/p' $(firstword $(MAKEFILE_LIST)) | expand -t 20
@@ -33,7 +33,7 @@ e2e-core: ## run only the end-to-end tests in tests/e2e/core.txt
 	$(ON_CLUSTER) tests/e2e/run tests/e2e/core.txt
 
 # Pods always run the release build. PROFILE applies to the benches themselves, which mostly wait,
-# and to the `convene rescue` and `convene inject` that they run on this host.
+# and to the convene commands that they run on this host.
 PROFILE ?= dev
 BENCH = cargo bench --profile $(PROFILE) --locked --features e2e --bench
 
@@ -59,6 +59,9 @@ bench-backup: ## run only the e2e tests for backup and restore, with 100,000 key
 
 bench-rescue: ## measure how soon plain Consul accepts writes after losing two disks, with `rescue` and by hand
 	$(ON_CLUSTER) $(BENCH) rescue
+
+bench-snapshot: ## time `convene snapshot` with 1 MB and 500 MB of data, beside `kubectl exec` pipelines
+	$(ON_CLUSTER) $(BENCH) snapshot
 
 SECONDS ?= 600
 SETUP ?= fast-failover

@@ -117,6 +117,13 @@ pub enum Command {
     /// Works with or without convene in the cluster. Without --yes, only prints a plan.
     #[cfg(feature = "tools")]
     Rescue(tools::RescueArgs),
+    /// Save or restore a snapshot of Consul's data
+    ///
+    /// Works with or without convene in the cluster. With ACLs, set CONSUL_HTTP_TOKEN or
+    /// CONSUL_HTTP_TOKEN_FILE to a management token.
+    #[cfg(feature = "tools")]
+    #[command(subcommand, arg_required_else_help = false)]
+    Snapshot(tools::SnapshotCommand),
     /// Recover from quorum loss using this server's data
     ///
     /// Run it manually on the server whose data you want to keep. Without --yes, only prints what
@@ -366,7 +373,7 @@ impl Audience {
 }
 
 /// Returns the first argument that is a subcommand name.
-fn subcommand_name(arguments: &[OsString]) -> Option<String> {
+pub fn subcommand_name(arguments: &[OsString]) -> Option<String> {
     let command = command();
     arguments
         .iter()
@@ -426,7 +433,11 @@ pub fn command() -> clap::Command {
     };
     let command = Cli::command()
         .mut_args(configure_arg)
-        .mut_subcommands(|command| command.mut_args(configure_arg));
+        .mut_subcommands(|command| {
+            command
+                .mut_args(configure_arg)
+                .mut_subcommands(|nested| nested.mut_args(configure_arg))
+        });
     // Without a subcommand, `main` prints the help. clap's own fallback is disabled, because it
     // prints no help if an environment variable sets a flag.
     help::customize(command).arg_required_else_help(false)

@@ -25,6 +25,8 @@ mod rescue;
 mod run;
 #[cfg(feature = "controllers")]
 mod secrets;
+#[cfg(feature = "tools")]
+mod snapshot;
 #[cfg(feature = "controllers")]
 mod sync;
 mod variables;
@@ -62,6 +64,8 @@ pub async fn dispatch(command: Command) -> Result<ExitCode, Failure> {
         Command::Recover(args) => recover::recover(&args).await,
         #[cfg(feature = "tools")]
         Command::Rescue(args) => rescue::rescue(&args).await,
+        #[cfg(feature = "tools")]
+        Command::Snapshot(command) => snapshot::snapshot(&command).await,
         Command::Install { directory } => install::install(&directory).map(|()| ExitCode::SUCCESS),
         Command::Completions { shell } => Ok(completions::completions(shell)),
         Command::Version => Ok(version::version()),
@@ -73,7 +77,9 @@ fn needs_linux(command: &Command) -> bool {
     match command {
         Command::Completions { .. } | Command::Version => false,
         #[cfg(feature = "tools")]
-        Command::Doctor(_) | Command::Inject(_) | Command::Rescue(_) => false,
+        Command::Doctor(_) | Command::Inject(_) | Command::Rescue(_) | Command::Snapshot(_) => {
+            false
+        }
         _ => true,
     }
 }

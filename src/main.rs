@@ -100,7 +100,7 @@ fn handle_parse_error(error: clap::Error, arguments: &[OsString], audience: Audi
             let _ = error.print();
             ExitCode::SUCCESS
         }
-        ErrorKind::MissingSubcommand => {
+        ErrorKind::MissingSubcommand if cli::subcommand_name(arguments).is_none() => {
             let _ = cli::command().print_help();
             Code::Usage.into()
         }

@@ -30,6 +30,7 @@ const GROUPS: [(&str, &[(&str, &str)]); 3] = [
         &[
             ("doctor", "convene doctor -n consul"),
             ("rescue", "convene rescue -n consul"),
+            ("snapshot", "convene snapshot save backup.snap -n consul"),
             (
                 "inject",
                 "convene inject -f consul.yaml --image=REGISTRY/convene:0.1.0 >consul.new",

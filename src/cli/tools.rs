@@ -1,8 +1,8 @@
-//! Command-line flags of `doctor`, `inject` and `rescue`.
+//! Command-line flags of `doctor`, `inject`, `rescue` and `snapshot`.
 
 use super::Output;
-use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand};
 use convene_inject::SecretKey;
 use std::path::PathBuf;
 
@@ -14,6 +14,24 @@ Exit codes:
   69  the servers or the Kubernetes API could not be queried
   75  temporary failure; retry the same command later
   78  the operator must make a decision";
+
+/// The exit code section of `snapshot save --help`.
+const SAVE_EXIT_CODES: &str = "\
+Exit codes:
+  0   the snapshot is saved
+  69  the servers or the Kubernetes API are unavailable
+  73  the file could not be written
+  75  the download was incomplete or interrupted
+  78  the token was denied, or Consul lacks a writable /tmp";
+
+/// The exit code section of `snapshot restore --help`.
+const RESTORE_EXIT_CODES: &str = "\
+Exit codes:
+  0   the snapshot is restored
+  1   --yes is missing, so nothing was changed
+  69  the servers or the Kubernetes API are unavailable
+  75  the upload was interrupted, so nothing was changed
+  78  the restore was refused, or its result is unknown";
 
 #[derive(Debug, Args)]
 pub struct DoctorArgs {
@@ -184,4 +202,34 @@ pub struct RescueArgs {
     /// CONSUL_HTTP_TOKEN to a management token, which also bootstraps a new cluster's ACLs.
     #[arg(long, value_name = "FILE", help_heading = "Data loss")]
     pub restore: Option<PathBuf>,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum SnapshotCommand {
+    /// Save a verified snapshot to a file
+    ///
+    /// Without a leader, saves the server with the newest data, and warns.
+    #[command(after_long_help = SAVE_EXIT_CODES)]
+    Save {
+        /// The file to write, with mode 0600
+        ///
+        /// An existing file is replaced only once the new snapshot is verified.
+        file: PathBuf,
+        #[command(flatten)]
+        cluster: ClusterArgs,
+    },
+    /// Replace all Consul data with a snapshot
+    ///
+    /// Verifies the file first, and bootstraps a new cluster's ACLs with your token. Without --yes,
+    /// only prints what it would replace.
+    #[command(after_long_help = RESTORE_EXIT_CODES)]
+    Restore {
+        /// The snapshot to restore
+        file: PathBuf,
+        #[command(flatten)]
+        cluster: ClusterArgs,
+        /// Restore instead of only printing what would be replaced
+        #[arg(long)]
+        yes: bool,
+    },
 }

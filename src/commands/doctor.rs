@@ -32,7 +32,7 @@ pub(super) async fn doctor(args: &DoctorArgs) -> Result<ExitCode, Failure> {
     Ok(super::exit_code(report.findings.is_empty()))
 }
 
-/// Creates a collector for the servers that the flags select. Shared with `rescue`.
+/// Creates a collector for the servers that the flags select. Shared with `rescue` and `snapshot`.
 pub(super) async fn collector(args: &ClusterArgs) -> Result<Collector, Failure> {
     let name = args.name.as_deref().or(args.stateful_set.as_deref());
     Collector::new(Target {

@@ -9,6 +9,7 @@ use crate::lifecycle::process::STAND_IN_ENV_VAR;
 use crate::volume::RecoverySpace;
 use convene_consul as consul;
 use convene_consul::config::command::RunningAgent;
+use convene_consul::http::Consistency;
 use convene_consul::raft_files::Replay;
 use convene_report::error_chain;
 use convene_rules::recover::facts::ThisServer;
@@ -56,7 +57,7 @@ pub async fn save(context: &Context, this_server: &ThisServer) -> String {
 /// Streams the snapshot to a file instead of buffering it, because this process shares the
 /// container's memory limit with the agent.
 async fn download(context: &Context, name: &str) -> Result<(), Box<dyn Error>> {
-    let mut snapshot = context.consul.snapshot(TIMEOUT).await?;
+    let mut snapshot = context.consul.snapshot(Consistency::Stale, TIMEOUT).await?;
     // Snapshots contain secrets, so only the owner may read the file.
     let mut file = context.data.create_private(name)?;
     while let Some(chunk) = snapshot.chunk().await? {

@@ -1,11 +1,12 @@
-//! End-to-end tests of `convene rescue` and `convene doctor` against a mock Kubernetes API, mock
-//! agents and a scripted `kubectl`. The rules have unit tests of their own.
+//! End-to-end tests of `convene rescue`, `doctor` and `snapshot` against a mock Kubernetes API,
+//! mock agents and a scripted `kubectl`. The rules have unit tests of their own.
 
 mod acls;
 mod disconnect;
 mod external;
 mod own_stateful_set;
 mod resume;
+mod snapshot;
 
 use serde_json::{Value, json};
 use std::fs;
@@ -79,6 +80,16 @@ impl MockCluster {
     /// Returns a cluster in which two of three servers have new, empty PVCs. It becomes healthy
     /// once the first server has a `peers.json`.
     pub fn without_majority() -> Self {
+        let ips = [new_ip(), new_ip(), new_ip()];
+        let this = Self::of_agents(&ips);
+        for number in 0..3 {
+            this.serve_agent(number, ips);
+        }
+        this
+    }
+
+    /// Returns a StatefulSet whose Pods lead to the agents that the caller runs at `ips`.
+    pub fn of_agents(ips: &[IpAddr]) -> Self {
         let kubernetes = Kubernetes::start(SocketAddr::new(new_ip(), 6443));
         let directory = tempfile::tempdir().unwrap();
         let this = Self {
@@ -90,14 +101,13 @@ impl MockCluster {
         let mounts = json!([{"name": "data", "mountPath": "."}]);
         let container = json!({"name": "consul", "image": "consul:1.22.6", "args": ["agent"], "volumeMounts": mounts});
         let spec = json!({
-            "replicas": 3, "selector": {}, "template": {"spec": {"containers": [container]}},
+            "replicas": ips.len(), "selector": {}, "template": {"spec": {"containers": [container]}},
             "volumeClaimTemplates": [{"metadata": {"name": "data"}}],
         });
         this.kubernetes
             .apply("statefulsets/consul", json!({ "spec": spec }));
-        let ips = [new_ip(), new_ip(), new_ip()];
-        for number in 0..3 {
-            this.add_server(number, ips, &container);
+        for (number, ip) in ips.iter().enumerate() {
+            this.add_pod(number, *ip, &container);
         }
         this
     }
@@ -108,7 +118,7 @@ impl MockCluster {
         this
     }
 
-    fn add_server(&self, number: usize, ips: [IpAddr; 3], container: &Value) {
+    fn add_pod(&self, number: usize, ip: IpAddr, container: &Value) {
         let (name, created) = (format!("consul-{number}"), "2026-01-01T00:00:00Z");
         let (claim, metadata) = (
             format!("data-{name}"),
@@ -127,14 +137,17 @@ impl MockCluster {
             "metadata": metadata,
             "spec": {"containers": [container], "volumes": [volume]},
             "status": {
-                "podIPs": [{"ip": ips[number]}], "containerStatuses": [status],
+                "podIPs": [{"ip": ip}], "containerStatuses": [status],
                 "conditions": [{"type": "Ready", "status": "True"}],
             },
         });
         self.kubernetes.apply(&format!("pods/{name}"), pod);
         fs::create_dir_all(self.path(&name).join("raft")).unwrap();
-        fs::write(self.path(&name).join("ip"), ips[number].to_string()).unwrap();
+        fs::write(self.path(&name).join("ip"), ip.to_string()).unwrap();
         fs::write(self.path(&name).join("node-id"), format!("id-{number}")).unwrap();
+    }
+
+    fn serve_agent(&self, number: usize, ips: [IpAddr; 3]) {
         let (led, candidate) = (self.path("led"), self.path("candidate"));
         let (deadlocked, overloaded) = (self.path("deadlocked"), self.path("overloaded"));
         let directory = self.path("");
@@ -171,6 +184,21 @@ impl MockCluster {
 
     pub fn read(&self, name: &str) -> String {
         fs::read_to_string(self.path(name)).unwrap_or_default()
+    }
+
+    /// Writes `backup.snap`, a valid snapshot with the index 7 and `size` random bytes.
+    fn create_snapshot(&self, size: usize) {
+        let script = r#"echo '{"Index": 7}' >meta.json; head -c "$0" /dev/urandom >state.bin
+            sha256sum meta.json state.bin >SHA256SUMS
+            tar czf backup.snap meta.json state.bin SHA256SUMS"#;
+        run(self.program("sh").args(["-ec", script, &size.to_string()])).unwrap();
+    }
+
+    /// Builds a `convene snapshot` command that logs JSON, for [`outcome`].
+    pub fn snapshot(&self, arguments: &[&str]) -> Command {
+        let mut command = self.convene(&["snapshot", "--log-format=json"]);
+        command.args(arguments);
+        command
     }
 
     fn convene(&self, arguments: &[&str]) -> Command {
@@ -285,6 +313,19 @@ fn stdout_with_exit_code(command: &mut Command, code: i32) -> String {
     let output = command.bounded_output().unwrap();
     assert_eq!(output.status.code(), Some(code), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
+}
+
+/// Runs a command that logs JSON, and returns its exit code and its reasons, as in `75 NoLeader`.
+#[track_caller]
+pub fn outcome(command: &mut Command) -> String {
+    let output = command.bounded_output().unwrap();
+    eprintln!("{output:?}");
+    let mut text = output.status.code().unwrap().to_string();
+    for line in String::from_utf8(output.stderr).unwrap().lines() {
+        let line: Value = serde_json::from_str(line).unwrap();
+        text = format!("{text} {}", line["reason"].as_str().unwrap());
+    }
+    text
 }
 
 #[test]

@@ -323,6 +323,14 @@ fn false_variable_conflicts_with_no_flag() {
 }
 
 #[test]
+fn snapshot_without_a_subcommand_lists_its_own() {
+    let server = LocalServer::new("workstation");
+    let output = server.convene(["snapshot"]).bounded_output().unwrap();
+    assert_eq!(output.status.code(), Some(64));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("restore"));
+}
+
+#[test]
 fn rescue_and_recover_take_only_their_target_from_the_environment() {
     let command = convene::cli::command();
     let mut variables: Vec<_> = ["rescue", "recover"]

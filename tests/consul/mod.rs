@@ -17,4 +17,5 @@ mod rescue;
 mod run;
 mod secrets;
 mod settings;
+mod snapshot;
 mod sync;

@@ -319,10 +319,12 @@ fn documented_commands_parse() {
                 .take_while(|word| !word.is_empty() && !word.starts_with('#'));
             let parsed = cli::parse(["convene"].into_iter().chain(words).map(Into::into));
             // A page can mention a command without the arguments that the command requires.
-            let is_known = parsed
-                .as_ref()
-                .err()
-                .is_none_or(|error| error.kind() == ErrorKind::MissingRequiredArgument);
+            let is_known = parsed.as_ref().err().is_none_or(|error| {
+                matches!(
+                    error.kind(),
+                    ErrorKind::MissingRequiredArgument | ErrorKind::MissingSubcommand
+                )
+            });
             assert!(
                 is_known,
                 "{}: {line}: {}",

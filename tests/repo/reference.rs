@@ -145,19 +145,34 @@ fn commands() -> String {
         cli.get_after_long_help().unwrap()
     )
     .unwrap();
-    for command in cli
-        .get_subcommands()
-        .filter(|command| command.get_name() != "help")
-    {
+    for command in subcommands(&cli) {
         let name = command.get_name();
-        let about = command.get_long_about().or(command.get_about()).unwrap();
-        let about = about.to_string().replace("\n\n", ". ");
-        let (about, example) = (about.trim_end_matches('.'), example(name).unwrap());
-        write!(text, "\n## convene {name}\n\n{about}.\n\n").unwrap();
+        let example = example(name).unwrap();
+        write!(text, "\n## convene {name}\n\n{}\n\n", about(command)).unwrap();
         write!(text, "```sh example\n{example}\n```\n").unwrap();
         text += &arguments(command, &mut described);
+        for nested in subcommands(command) {
+            let title = format!("convene {name} {}", nested.get_name());
+            write!(text, "\n### {title}\n\n{}\n", about(nested)).unwrap();
+            text += &arguments(nested, &mut described);
+            let exit_codes = nested.get_after_long_help().unwrap();
+            write!(text, "\n```text\n{exit_codes}\n```\n").unwrap();
+        }
     }
     text
+}
+
+fn subcommands(command: &Command) -> impl Iterator<Item = &Command> {
+    command
+        .get_subcommands()
+        .filter(|command| command.get_name() != "help")
+}
+
+/// Returns a command's description as one paragraph.
+fn about(command: &Command) -> String {
+    let about = command.get_long_about().or(command.get_about()).unwrap();
+    let about = about.to_string().replace("\n\n", ". ");
+    format!("{}.", about.trim_end_matches('.'))
 }
 
 /// Lists the checks of one severity. Those that are also reasons are described on that page.

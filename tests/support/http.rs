@@ -89,7 +89,7 @@ fn read(stream: &TcpStream) -> std::io::Result<MockRequest> {
     let mut reader = BufReader::new(stream);
     let mut request_line = String::new();
     reader.read_line(&mut request_line)?;
-    let (mut content_length, mut token) = (0, None);
+    let (mut content_length, mut token, mut is_chunked) = (0, None, false);
     loop {
         let mut line = String::new();
         // An empty line (just CRLF) terminates the headers.
@@ -102,9 +102,18 @@ fn read(stream: &TcpStream) -> std::io::Result<MockRequest> {
         if let Some(value) = line.to_lowercase().strip_prefix("content-length:") {
             content_length = value.trim().parse().unwrap_or(0);
         }
+        is_chunked |= line.to_lowercase().trim() == "transfer-encoding: chunked";
     }
     let mut body = vec![0; content_length];
     reader.read_exact(&mut body)?;
+    while is_chunked {
+        let mut line = String::new();
+        reader.read_line(&mut line)?;
+        let size = u64::from_str_radix(line.trim(), 16).map_err(std::io::Error::other)?;
+        reader.by_ref().take(size).read_to_end(&mut body)?;
+        reader.read_line(&mut line)?;
+        is_chunked = size > 0;
+    }
     let mut words = request_line.split(' ').map(str::to_owned);
     let (method, target) = (
         words.next().unwrap_or_default(),

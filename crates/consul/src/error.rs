@@ -128,6 +128,20 @@ impl Error {
             if message.starts_with("rpc error") && CLOSED_SUFFIXES.iter().any(|suffix| message.ends_with(suffix)))
     }
 
+    /// Whether Consul could not create or write the temporary file, such as `/tmp/snapshot123`,
+    /// through which it saves and restores a snapshot.
+    pub fn is_temp_dir_unusable(&self) -> bool {
+        matches!(self, Self::Status { message, .. }
+            if message.split("/snapshot").skip(1).any(|rest| rest.starts_with(char::is_numeric)))
+    }
+
+    /// Whether Raft refused a snapshot, because the server has applied no log entry since it
+    /// started, or since the voters changed.
+    pub fn needs_write_before_snapshot(&self) -> bool {
+        matches!(self, Self::Status { message, .. }
+            if message.contains("cannot take snapshot now") || message.contains("nothing new to snapshot"))
+    }
+
     /// Whether nothing is listening on the target port.
     pub fn is_refused(&self) -> bool {
         matches!(self, Self::Refused { .. } | Self::NotListening { .. })

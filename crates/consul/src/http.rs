@@ -7,10 +7,12 @@ mod endpoint;
 mod operator;
 mod request;
 pub(crate) mod services;
+mod snapshot;
 mod transport;
 
 pub use crate::config::ports::{HTTP_PORT, HTTPS_PORT};
 pub use endpoint::Endpoint;
+pub use snapshot::Consistency;
 
 use crate::Error;
 use crate::credentials::{Secret, Tls, TokenSource};

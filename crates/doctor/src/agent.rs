@@ -132,7 +132,7 @@ impl AgentState {
     }
 
     /// Queries the HTTP API. Fails only if the leader or the peers cannot be read.
-    pub async fn query(api: &AgentClient) -> Result<Self, Error> {
+    pub async fn query(api: &AgentClient, counts_keys: bool) -> Result<Self, Error> {
         let leader = api.leader_with_timeout(LONG_TIMEOUT).await?;
         let peers = api.raft_peers().await?;
         let (has_data, has_leader) = (!peers.is_empty(), leader.is_some());
@@ -153,7 +153,7 @@ impl AgentState {
             test_write(api, has_leader),
             send_if(has_data, api.stale_raft_configuration()),
             get_if::<CaRoots>(has_data, api, "/v1/connect/ca/roots?stale"),
-            count_keys(api, has_data),
+            count_keys(api, has_data && counts_keys),
             get_if::<Vec<CatalogNode>>(has_data, api, "/v1/catalog/service/consul?stale"),
             api.get::<Vec<String>>("/v1/catalog/datacenters"),
             get_if::<AutopilotState>(has_leader, api, "/v1/operator/autopilot/state"),
@@ -379,8 +379,8 @@ fn is_leader_untracked(write_result: &Result<bool, Error>) -> bool {
     matches!(write_result, Err(Error::Status { message, .. }) if LogPattern::LeaderNotTracked.matches(message))
 }
 
-async fn count_keys(api: &AgentClient, has_data: bool) -> Option<usize> {
-    if !has_data {
+async fn count_keys(api: &AgentClient, is_wanted: bool) -> Option<usize> {
+    if !is_wanted {
         return None;
     }
     let keys: Vec<IgnoredAny> = api.get("/v1/kv/?keys&stale").await.ok()?;

@@ -107,6 +107,7 @@ impl Collector {
                     .map(|text| Secret(text.trim().to_owned()))
                     .filter(|token| !token.0.is_empty()),
                 kube,
+                counts_keys: true,
             },
             sessions: BTreeMap::new(),
         })
@@ -146,6 +147,15 @@ impl Collector {
         kubernetes::read_storage(&self.inspector.kube, &mut view).await;
         view.now = Timestamp::now();
         Ok(view)
+    }
+
+    /// Like [`Self::collect`], without listing all KV entries, which takes time and memory in
+    /// proportion to the data.
+    pub async fn collect_without_key_counts(&mut self) -> Result<View, Failure> {
+        self.inspector.counts_keys = false;
+        let view = self.collect().await;
+        self.inspector.counts_keys = true;
+        view
     }
 
     /// Like [`Self::collect`], plus the objects that only `doctor` examines. This can be expensive

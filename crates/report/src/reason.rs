@@ -20,7 +20,7 @@ pub enum Code {
     Usage = 64,
     /// Something that convene needs is not available.
     Unavailable = 69,
-    /// The data directory cannot be written.
+    /// The data directory or a snapshot file cannot be written.
     CannotWrite = 73,
     /// Temporary failure. The same command can succeed later.
     TryAgain = 75,
@@ -468,8 +468,9 @@ reasons! {
     /// lost node ID](../recovery.md#a-lost-node-id).
     NodeIdLost => NeedsOperator,
     /// The data is not on the Pod's volume, so it is lost with the Pod. To do: Mount the volume at
-    /// the data directory. To keep existing data, run `consul snapshot save` before you change the
-    /// mount, and `consul snapshot restore` afterwards.
+    /// the data directory. To keep existing data, [save a
+    /// snapshot](../backups.md#save-a-snapshot-to-a-file) before you change the mount, and restore
+    /// it afterwards.
     DataNotPersistent => NeedsOperator,
     /// The PVC of a running server was deleted. Kubernetes removes the PVC and its data when the
     /// Pod stops. To do: Nothing if the other servers are ready, because this server then rejoins
@@ -513,6 +514,35 @@ reasons! {
     CommandNotExecutable => NotExecutable,
     /// The system could not start a process. To do: Check the container's PID and memory limits.
     CommandNotStarted => Unavailable,
+
+    // Reasons of `convene snapshot`.
+    /// `convene snapshot save` found no leader or several, and saved one server's own data, which
+    /// may lack recent writes. To do: Save another snapshot once the cluster is repaired.
+    SnapshotStale => Success,
+    /// No server is reachable, or Consul could not take a snapshot. To do: Follow the instructions
+    /// in the message.
+    SnapshotFailed => Unavailable,
+    /// The snapshot could not be written on your machine. An earlier file is unchanged. To do: Free
+    /// up space, or choose another directory.
+    SnapshotNotWritten => CannotWrite,
+    /// The transfer of a snapshot broke off, or you pressed Ctrl-C. An earlier file and Consul's
+    /// data are unchanged. To do: Run the command again.
+    SnapshotInterrupted => TryAgain,
+    /// Consul's ACLs denied saving or restoring a snapshot. To do: Set `CONSUL_HTTP_TOKEN` or
+    /// `CONSUL_HTTP_TOKEN_FILE` to a management token.
+    SnapshotDenied => NeedsOperator,
+    /// Consul cannot write the temporary file through which it saves or restores a snapshot. To do:
+    /// Mount an `emptyDir` at `/tmp` that has room for the uncompressed data.
+    SnapshotTempDirUnusable => NeedsOperator,
+    /// The file to restore is damaged or is not a snapshot, so nothing was changed. To do: Use
+    /// another file.
+    SnapshotInvalid => NeedsOperator,
+    /// The cluster has no leader or several, so nothing was restored. To do: Run
+    /// [`convene rescue`](../runbook.md#rescue) with `--restore`.
+    RestoreNeedsLeader => NeedsOperator,
+    /// A restore failed or was interrupted after the upload, so Consul may have replaced its data.
+    /// To do: See [If a restore is interrupted](../backups.md#if-a-restore-is-interrupted).
+    RestoreUnconfirmed => NeedsOperator,
 }
 
 impl Reason {

@@ -1,5 +1,5 @@
-//! Fits the output of `inject`, `doctor` and `rescue` to the terminal. Output that goes to a pipe
-//! or a file does not depend on the terminal.
+//! Fits the output of the operator's tools to the terminal. Output that goes to a pipe or a
+//! file does not depend on the terminal.
 
 use anstream::adapter::strip_str;
 use clap::builder::styling::{AnsiColor, Style};

@@ -4,6 +4,7 @@ use super::action::Action;
 use super::gitops::GitOpsController;
 use super::history::{RescueHistory, RescueRequest};
 use super::rules::template_with_corrected_expect;
+use convene_consul::http::Consistency;
 use convene_consul::percent_encoded;
 use convene_consul::raft_files::MOVED_SNAPSHOT;
 use convene_consul::recovery::RECOVERY_SNAPSHOT_FLAG_FILE;
@@ -83,7 +84,7 @@ pub enum StepCommand {
     /// Downloads a snapshot from a server.
     Snapshot {
         server: String,
-        path: &'static str,
+        consistency: Consistency,
         file: PathBuf,
     },
     /// Uploads a snapshot to a server.
@@ -239,7 +240,7 @@ impl CommandBuilder<'_> {
             Action::SnapshotLog(server) => self.snapshot_log(view.server(server)?)?,
             Action::SnapshotAgent(server) => vec![StepCommand::Snapshot {
                 server: server.clone(),
-                path: "/v1/snapshot?stale",
+                consistency: Consistency::Stale,
                 file: self.directory.join(format!("{server}.snap")),
             }],
             Action::ForceLeader {
@@ -413,7 +414,7 @@ impl CommandBuilder<'_> {
         Some(vec![
             StepCommand::Snapshot {
                 server: leader.to_owned(),
-                path: "/v1/snapshot",
+                consistency: Consistency::Leader,
                 file: self.versioned_path("before-restore", number, "snap"),
             },
             StepCommand::Restore {

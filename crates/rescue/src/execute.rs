@@ -1,15 +1,17 @@
 //! Executes an action's commands exactly as the plan printed them.
 
-use super::archive::{ArchiveContent, content};
+use super::archive::content;
 use super::commands::{Archive, StepCommand};
 use super::history::{ActionError, ActionErrorKind};
+use super::transfer::{
+    DATA_TIMEOUT, DownloadError, STALL_TIMEOUT, Upload, download_snapshot, persist,
+};
 use convene_consul::http::acl::AclBootstrap;
 use convene_consul::{self as consul, AgentClient};
 use convene_doctor::cluster::slow::SLOW_POD_TIMEOUT;
 use convene_doctor::collect::Collector;
 use convene_doctor::kubectl::{self, FailureCause};
 use futures_util::future::join_all;
-use reqwest::Method;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -18,12 +20,9 @@ use std::pin::pin;
 use std::process::Output;
 use std::time::{Duration, Instant};
 use tempfile::TempPath;
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-/// The timeout for commands that transfer a server's data.
-const DATA_TIMEOUT: Duration = Duration::from_secs(3600);
-/// The timeout for all other commands. It must outlast a `kubectl wait` for a slow Pod.
+/// The timeout for commands that transfer no data. It must outlast a `kubectl wait` for a slow Pod.
 const TIMEOUT: Duration = Duration::from_secs(SLOW_POD_TIMEOUT.unsigned_abs().as_secs() + 60);
 /// The timeout for mutating requests. A join can take as long as Serf's 10 s timeout.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -35,9 +34,6 @@ const EXIT_KILLED: i32 = 137;
 /// The exit code of `snapshot-log.sh` when it could not start an additional agent, and so never
 /// tried to recover its copy of the server's Raft log.
 const EXIT_NO_SECOND_AGENT: i32 = 69;
-/// How long to wait for more data before ending a download. Without this limit, the rescue would
-/// keep waiting for the end marker of a corrupt archive.
-const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 impl From<io::Error> for ActionError {
@@ -76,6 +72,15 @@ impl From<consul::Error> for ActionError {
     }
 }
 
+impl From<DownloadError> for ActionError {
+    fn from(error: DownloadError) -> Self {
+        match error {
+            DownloadError::Consul(error) => error.into(),
+            other => io::Error::other(other).into(),
+        }
+    }
+}
+
 pub async fn execute(command: &StepCommand, collector: &mut Collector) -> Result<(), ActionError> {
     match command {
         StepCommand::Save(archives) => save_all(archives).await?,
@@ -104,12 +109,17 @@ pub async fn execute(command: &StepCommand, collector: &mut Collector) -> Result
                 .send(method.clone(), path, body.as_str(), WRITE_TIMEOUT)
                 .await?;
         }
-        StepCommand::Snapshot { server, path, file } => {
-            download_snapshot(&api(collector, server)?, path, file).await?
+        StepCommand::Snapshot {
+            server,
+            consistency,
+            file,
+        } => {
+            create_directory_of(file)?;
+            download_snapshot(&api(collector, server)?, *consistency, file).await?;
         }
         StepCommand::Restore { server, file } => {
-            api(collector, server)?
-                .send(Method::PUT, "/v1/snapshot", fs::read(file)?, DATA_TIMEOUT)
+            Upload::open(file)?
+                .restore(&api(collector, server)?)
                 .await
                 .map_err(|error| ActionError {
                     kind: ActionErrorKind::RestoreSent,
@@ -148,7 +158,8 @@ pub async fn execute(command: &StepCommand, collector: &mut Collector) -> Result
     Ok(())
 }
 
-fn api(collector: &Collector, server: &str) -> io::Result<AgentClient> {
+/// Returns the client for a server's HTTP API.
+pub fn api(collector: &Collector, server: &str) -> io::Result<AgentClient> {
     let api = collector.api(server);
     api.ok_or_else(|| {
         io::Error::other(format!(
@@ -226,7 +237,7 @@ async fn wait_for_download(file: &Path) {
         let new_size = file_size(file);
         if new_size > size {
             (size, last_growth) = (new_size, Instant::now());
-        } else if content_of(file).await.is_ok() {
+        } else if content(file).await.is_ok() {
             return;
         }
     }
@@ -267,18 +278,6 @@ fn free_space() -> Option<u64> {
     bytes.try_into().ok()
 }
 
-/// Gives a download its final name, and flushes it to disk, because a later step may destroy the
-/// original.
-fn persist(download: TempPath, file: &Path) -> io::Result<()> {
-    File::open(&download)?.sync_all()?;
-    download.persist(file)?;
-    // Some file systems cannot sync a directory.
-    if let Some(directory) = file.parent() {
-        let _ = File::open(directory).and_then(|directory| directory.sync_all());
-    }
-    Ok(())
-}
-
 /// Downloads an archive, and retries if it is incomplete. The archive itself is checked, because
 /// `kubectl exec` does not always report a dropped connection. A partial download is deleted, also
 /// after Ctrl-C.
@@ -287,7 +286,7 @@ async fn save(archive: &Archive) -> io::Result<()> {
     let mut error_suffix = String::new();
     for _ in 0..MAX_ATTEMPTS {
         match download(&archive.arguments, &partial_file).await {
-            Ok(()) if content_of(&partial_file).await.is_ok() => {
+            Ok(()) if content(&partial_file).await.is_ok() => {
                 return persist(partial_file, &archive.file);
             }
             Ok(()) => {}
@@ -301,49 +300,35 @@ async fn save(archive: &Archive) -> io::Result<()> {
         }
     }
     Err(io::Error::other(format!(
-        "{}{error_suffix}. If the connection keeps dropping, run the rescue from a machine closer \
-         to the cluster",
-        incomplete_download(&archive.file)
+        "the download of {} is incomplete{error_suffix}. If the connection keeps dropping, run the \
+         rescue from a machine closer to the cluster",
+        archive.file.display()
     )))
-}
-
-async fn download_snapshot(api: &AgentClient, path: &str, file: &Path) -> Result<(), ActionError> {
-    let snapshot = api.call(Method::GET, path, DATA_TIMEOUT).await?;
-    let partial_file = TempPath::try_from_path(file.with_added_extension("incomplete"))?;
-    create_private(&partial_file)?.write_all(&snapshot)?;
-    match content_of(&partial_file).await {
-        Ok(ArchiveContent::Snapshot) => Ok(persist(partial_file, file)?),
-        _ => Err(incomplete_download(file).into()),
-    }
-}
-
-async fn content_of(file: &Path) -> io::Result<ArchiveContent> {
-    let file = file.to_owned();
-    spawn_blocking(move || content(&file)).await?
-}
-
-fn incomplete_download(file: &Path) -> io::Error {
-    io::Error::other(format!("the download of {} is incomplete", file.display()))
 }
 
 /// Creates a file that only its owner can read, because saved data and tokens are secrets.
 fn create_private(file: &Path) -> io::Result<File> {
-    if let Some(directory) = file.parent() {
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(directory)
-            .map_err(|error| {
-                let directory = directory.display();
-                io::Error::other(format!(
-                    "cannot create {directory}: {error}. Run the rescue in another directory"
-                ))
-            })?;
-    }
+    create_directory_of(file)?;
     File::options()
         .write(true)
         .create(true)
         .truncate(true)
         .mode(0o600)
         .open(file)
+}
+
+fn create_directory_of(file: &Path) -> io::Result<()> {
+    let Some(directory) = file.parent() else {
+        return Ok(());
+    };
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(directory)
+        .map_err(|error| {
+            let directory = directory.display();
+            io::Error::other(format!(
+                "cannot create {directory}: {error}. Run the rescue in another directory"
+            ))
+        })
 }

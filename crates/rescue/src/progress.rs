@@ -1,10 +1,12 @@
-//! Reports the progress of saving the servers' data to local archives: as a bar on a terminal,
-//! otherwise as periodic lines.
+//! Reports the progress of a transfer as a bar on a terminal. Without one, a rescue that saves the
+//! servers' data prints periodic lines.
 
 use super::commands::Archive;
 use convene_report::terminal::{StatusLine, print};
 use std::io::{self, IsTerminal};
+use std::pin::pin;
 use std::time::{Duration, Instant};
+use tokio::time::timeout;
 
 /// How often to redraw the bar.
 pub const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
@@ -47,13 +49,25 @@ impl<'a> SaveProgress<'a> {
     }
 }
 
+/// Runs `work`, and meanwhile keeps showing `status` on a terminal.
+pub async fn with_status<T>(status: impl Fn() -> String, work: impl Future<Output = T>) -> T {
+    let mut work = pin!(work);
+    loop {
+        let _line = StatusLine::show(&status());
+        if let Ok(result) = timeout(REDRAW_INTERVAL, &mut work).await {
+            return result;
+        }
+    }
+}
+
 fn saved_bytes(archive: &Archive) -> u64 {
     let metadata = archive.incomplete_path().metadata();
     let metadata = metadata.or_else(|_| archive.file.metadata());
     metadata.map_or(0, |metadata| metadata.len())
 }
 
-fn line(saved: u64, total: Option<u64>) -> String {
+/// Formats a number of transferred bytes, as a bar if the total is known.
+pub fn line(saved: u64, total: Option<u64>) -> String {
     let megabytes = saved / MEGABYTE;
     // The archive can exceed the estimate: tar adds headers, and the log keeps growing.
     let Some(total) = total.map(|total| total.max(saved).max(1)) else {

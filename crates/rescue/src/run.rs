@@ -2,7 +2,7 @@
 //! carries out the decisions.
 
 use super::action::{Action, Blocker, Loss, Milestone, RescueStep};
-use super::archive::{ArchiveContent, content, replay};
+use super::archive::replay;
 use super::commands::{CommandBuilder, StepCommand};
 use super::execute::{execute, require_writable};
 use super::history::{ActionError, ActionErrorKind, RescueHistory, RescueRequest};
@@ -10,6 +10,7 @@ use super::next::{RescueDecision, begin, explain_unhealthy, next};
 use super::progress::{REDRAW_INTERVAL, SaveProgress};
 use super::rules::plan;
 use super::signals::InterruptSignals;
+use super::transfer::check_snapshot;
 use super::{annotation, text};
 use convene_doctor::cluster::{RescueRecord, Server, View};
 use convene_doctor::collect::Collector;
@@ -19,7 +20,7 @@ use convene_report::{Code, Failure, Reason};
 use k8s_openapi::jiff::Timestamp;
 use std::collections::BTreeSet;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
@@ -28,8 +29,6 @@ use tokio::time::sleep;
 const COLLECT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to retry a failing Kubernetes API in the middle of a rescue.
 const API_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a restore may take before the operator is told how to recognize a deadlock.
-const SLOW_RESTORE: Duration = Duration::from_secs(60);
 /// How often to repeat an unchanged "waiting" message.
 const WAIT_MESSAGE_INTERVAL: Duration = Duration::from_secs(20);
 
@@ -46,7 +45,9 @@ struct Rescue<'a> {
 
 /// Inspects the cluster and prints a plan, or executes it if the operator has confirmed.
 pub async fn rescue(mut collector: Collector, request: &RescueRequest) -> Result<Code, Failure> {
-    if let Some(refusal) = request.restore.as_deref().and_then(snapshot_problem) {
+    if let Some(file) = &request.restore
+        && let Err(refusal) = check_snapshot(file).await
+    {
         print(wrapped(&refusal, "    "));
         return Ok(Code::NeedsOperator);
     }
@@ -97,24 +98,6 @@ pub async fn rescue(mut collector: Collector, request: &RescueRequest) -> Result
         print(fitted(text::RESTORED));
     }
     result
-}
-
-/// Returns the reason why `file` cannot be restored, if any. The file is checked in advance,
-/// because a corrupt snapshot can crash the leader.
-fn snapshot_problem(file: &Path) -> Option<String> {
-    let why = match content(file) {
-        Ok(ArchiveContent::Snapshot) => return None,
-        Ok(ArchiveContent::SavedData) => {
-            format!("It contains a server's saved data. {}", text::RESTORE_HINT)
-        }
-        Ok(ArchiveContent::Other) => "Create one with `consul snapshot save`.".to_owned(),
-        // Omit the error, because it can quote secrets from the file.
-        Err(_) => "It is truncated, or was not written by `consul snapshot save`.".to_owned(),
-    };
-    let file = file.display();
-    Some(format!(
-        "{file} is not a Consul snapshot, so nothing was changed. {why}"
-    ))
 }
 
 /// Rejects `--lost` names that match no server, so that a typo is not silently accepted.
@@ -353,16 +336,10 @@ impl Rescue<'_> {
             _ => &[],
         });
         let mut execution = pin!(execute(command, &mut self.collector));
-        let mut hint_delay = pin!(sleep(SLOW_RESTORE));
-        let mut needs_hint = matches!(command, StepCommand::Restore { .. });
         while !(command.is_read_only() && signals.was_received()) {
             tokio::select! {
                 result = &mut execution => return result,
                 () = sleep(REDRAW_INTERVAL) => progress.show(),
-                () = &mut hint_delay, if needs_hint => {
-                    print(wrapped(text::SLOW_RESTORE_HINT, "   "));
-                    needs_hint = false;
-                }
                 () = signals.next() => if !command.is_read_only() {
                     print("   The rescue will stop when this step finishes.");
                 },

@@ -218,9 +218,10 @@ fn command(command: &StepCommand) -> String {
         ),
         StepCommand::Snapshot {
             server,
-            path: api_path,
+            consistency,
             file,
         } => {
+            let api_path = consistency.path();
             format!("{server}: GET {api_path}, into {}", quoted_path(file))
         }
         StepCommand::Restore { server, file } => {

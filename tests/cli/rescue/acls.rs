@@ -4,7 +4,6 @@ use super::{MockCluster, TOKEN, stdout_with_exit_code};
 use serde_json::{Value, json};
 use std::fs;
 use std::path::Path;
-use support::command::run;
 use support::http::MockRequest;
 
 /// While the file `new-acls` exists, denies writes and snapshots, and accepts a bootstrap.
@@ -24,9 +23,10 @@ pub fn handle_new_acls(request: &MockRequest, directory: &Path) -> Option<(u16, 
 #[test]
 fn restore_bootstraps_acls_with_the_operators_token() {
     let cluster = MockCluster::healthy();
-    let script = "touch new-acls pasted restored
-        set -- meta.json state.bin SHA256SUMS; touch $@; tar czf backup.snap $@";
-    run(cluster.program("sh").args(["-ec", script])).unwrap();
+    for flag in ["new-acls", "pasted", "restored"] {
+        cluster.touch(flag);
+    }
+    cluster.create_snapshot(1);
     let mut rescue = cluster.convene(&["rescue", "--yes", "--restore=backup.snap"]);
     stdout_with_exit_code(&mut rescue, 78);
     assert_eq!(cluster.read("bootstrap"), "");

@@ -5,7 +5,6 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::fs;
 use std::path::Path;
-use support::command::run;
 use support::fake_agent::until_printed;
 use support::http::MockRequest;
 use support::server::LocalServer;
@@ -28,8 +27,7 @@ pub fn handle_snapshot(request: &MockRequest, directory: &Path) -> Vec<u8> {
 /// Returns a cluster, and a rescue that is in the middle of its restore.
 fn start_restore() -> (MockCluster, LocalServer) {
     let cluster = MockCluster::healthy();
-    let script = "set -- meta.json state.bin SHA256SUMS; touch $@; tar czf backup.snap $@";
-    run(cluster.program("sh").args(["-ec", script])).unwrap();
+    cluster.create_snapshot(1);
     let mut rescue = LocalServer::new("rescue");
     rescue.spawn(cluster.convene(&["rescue", "--yes", RESTORE]));
     rescue.until("the restore", || {

@@ -3,6 +3,7 @@
 use super::{client, error, eventually, node_id, ok, rpc, started};
 use convene_consul::Error;
 use convene_consul::credentials::Secret;
+use convene_consul::http::Consistency;
 use convene_consul::http::acl::AclBootstrap;
 use convene_doctor::cluster::AgentState;
 use convene_doctor::cluster::DataCounts;
@@ -46,7 +47,7 @@ fn acls_deny_some_requests_and_filter_others() {
             error(async || agent.raft_configuration().await),
             error(async || agent.transfer_leadership(&node_id(server)).await),
             error(async || agent.set_dead_server_cleanup(false).await),
-            error(async || agent.snapshot(DEADLINE).await),
+            error(async || agent.snapshot(Consistency::Stale, DEADLINE).await),
             error(async || agent.leave(DEADLINE).await),
         ] {
             assert!(
@@ -91,7 +92,7 @@ fn rescue_counts_data_and_resets_the_bootstrap() {
     let (anonymous, manager) = (client(&server, None), client(&server, Some(TOKEN)));
     for (api, is_denied) in [(&anonymous, true), (&manager, false)] {
         eventually("the result of the test write", async || {
-            let state = AgentState::query(api).await?;
+            let state = AgentState::query(api, true).await?;
             Ok(state.commits_writes == Some(true) && state.is_write_denied == is_denied)
         });
     }
@@ -126,7 +127,7 @@ fn rescue_counts_data_and_resets_the_bootstrap() {
 #[ignore = "needs consul"]
 fn only_a_new_cluster_asks_for_a_bootstrap_and_accepts_the_callers_token() {
     let server = started("server", &["-server", "-bootstrap", ACLS]);
-    let query = |token| ok(async || AgentState::query(&client(&server, Some(token))).await);
+    let query = |token| ok(async || AgentState::query(&client(&server, Some(token)), true).await);
     server.until("the denial", || {
         query(TOKEN).needs_acl_bootstrap.then_some(())
     });

@@ -91,7 +91,7 @@ fn assert_server_leaves(server: &LocalServer) {
     };
     let until_commits_writes = |commits: bool| {
         eventually("the result of the test write", async || {
-            let state = AgentState::query(&client(server, None)).await?;
+            let state = AgentState::query(&client(server, None), true).await?;
             Ok(state.leader.is_some() && state.commits_writes == Some(commits))
         });
     };

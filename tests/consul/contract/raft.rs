@@ -33,7 +33,7 @@ fn server_reports_its_raft_state() {
     assert_indexes_follow_writes(&server);
     let agent = client(&server, None);
     eventually("the cleanup to be enabled", async || {
-        let state = AgentState::query(&client(&server, None)).await?;
+        let state = AgentState::query(&client(&server, None), true).await?;
         Ok(
             state.cleanup_dead_servers == Some(true)
                 && state.cluster_id == Some(cluster_id.clone()),
@@ -176,7 +176,7 @@ fn assert_has_data_but_no_quorum(server: &LocalServer) {
     assert!(agent_self.numeric_raft_stat("applied_index") > Some(0));
     // Until its first contact, a server does not even serve stale reads.
     error(async || agent.stale_raft_configuration().await);
-    let state = ok(async || AgentState::query(&client(server, None)).await);
+    let state = ok(async || AgentState::query(&client(server, None), true).await);
     assert!(state.has_data());
     assert_eq!((state.commits_writes, state.last_log), (Some(false), None));
 }

@@ -1,4 +1,4 @@
-//! The operator endpoints: Raft peers, autopilot, gossip keys and snapshots.
+//! The operator endpoints: Raft peers, autopilot and gossip keys.
 
 use super::AgentClient;
 use crate::responses::RaftConfiguration;
@@ -78,12 +78,6 @@ impl AgentClient {
             url: self.display_url(&self.base_url()?, PATH),
             reason: format!("the check-and-set failed {MAX_CAS_ATTEMPTS} times"),
         })
-    }
-
-    /// Requests a snapshot of the local server's state, for `consul snapshot restore`. Requires
-    /// `acl:write`, but no leader. Stream the body, because it may not fit in memory.
-    pub async fn snapshot(&self, timeout: Duration) -> Result<reqwest::Response, Error> {
-        self.open("/v1/snapshot?stale", timeout).await
     }
 
     /// Installs the gossip keys of this server on another one.

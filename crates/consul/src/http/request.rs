@@ -5,7 +5,7 @@ use super::builder::root_cause;
 use crate::Error;
 use crate::credentials::{Secret, TokenSource, file_error, load_token};
 use reqwest::header::HeaderValue;
-use reqwest::{Client, Method, Response, StatusCode};
+use reqwest::{Body, Client, Method, Response, StatusCode};
 use serde::de::DeserializeOwned;
 use std::error::Error as _;
 use std::io::ErrorKind;
@@ -17,14 +17,14 @@ use std::time::Duration;
 const MAX_RESPONSE_SIZE: usize = 128 << 20;
 
 #[derive(Clone)]
-pub(super) struct Request<'a> {
+pub(super) struct Request<'a, B = Vec<u8>> {
     pub method: Method,
     pub path: &'a str,
-    pub body: Vec<u8>,
+    pub body: B,
     pub timeout: Duration,
 }
 
-impl Request<'_> {
+impl<B: Into<Body>> Request<'_, B> {
     /// Sends the request and returns the response body.
     pub async fn send(self, agent: &AgentClient, client: &Client) -> Result<Vec<u8>, Error> {
         let timeout = self.timeout;

@@ -8,7 +8,7 @@ use crate::credentials::certificates::{CertificateCache, Certificates};
 use crate::sockets::Listeners;
 use convene_kubernetes::Kube;
 use convene_network::dns::Host;
-use reqwest::{Client, Method, Response};
+use reqwest::{Body, Client, Method, Response};
 use serde::de::DeserializeOwned;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::OnceLock;
@@ -127,14 +127,26 @@ impl AgentClient {
         }
     }
 
-    /// Sends a GET request to the local agent, without retries, and leaves the body unread.
-    pub(super) async fn open(&self, path: &str, timeout: Duration) -> Result<Response, Error> {
-        let files = Certificates::read_identity(&self.tls).unwrap_or_default();
-        let client = self.client(files.identity.as_deref())?;
+    /// Sends a request without retries, and leaves the response body unread.
+    pub(super) async fn open(
+        &self,
+        method: Method,
+        path: &str,
+        body: Body,
+        timeout: Duration,
+    ) -> Result<Response, Error> {
+        let client = match &self.route {
+            Route::Service(client) | Route::Tunnel(client) => client.clone(),
+            Route::Proxy(_) => return Err(proxy_error(path, "kubectl cannot connect to the Pod")),
+            Route::Local | Route::Remote { .. } => {
+                let files = Certificates::read_identity(&self.tls).unwrap_or_default();
+                self.client(files.identity.as_deref())?
+            }
+        };
         let request = Request {
-            method: Method::GET,
+            method,
             path,
-            body: Vec::new(),
+            body,
             timeout,
         };
         Ok(request.open(self, &client).await?.1)

@@ -73,9 +73,14 @@ pub fn rescue_with(view: &View, flag: &str, condition: &str) -> Advice {
 
 /// Returns the `convene rescue` command for these servers.
 pub fn rescue_command(view: &View) -> String {
+    convene_command(view, "rescue")
+}
+
+/// Returns a command of convene's CLI for these servers. `words` must already be quoted.
+pub fn convene_command(view: &View, words: &str) -> String {
     let (flags, namespace) = (cluster_flags(view), &view.kubectl.namespace);
     format!(
-        "{} rescue{flags} --namespace={namespace} {}",
+        "{} {words}{flags} --namespace={namespace} {}",
         convene_invocation(),
         view.name
     )

@@ -267,11 +267,14 @@ fn in_memory_finding(view: &View) -> Finding {
         commands::delete_all_pods(view),
         commands::rollout(view, "status"),
     ];
+    let snapshot = |words: &str| {
+        let words = format!("snapshot {words} {}.snap", view.name);
+        Advice::command(commands::convene_command(view, &words))
+    };
     let fix = advice![
-        commands::save_snapshot(view, commands::reachable_server(view)),
+        snapshot("save"),
         restart.only_if("only once you have that snapshot"),
-        "restore the data with:",
-        Advice::example("consul snapshot restore FILE")
+        snapshot("restore --yes").only_if("restore the data once the new servers have a leader")
     ];
     Finding::for_stateful_set(view, "with -dev, Consul keeps all data only in memory", fix)
 }

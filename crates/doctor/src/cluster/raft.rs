@@ -140,6 +140,12 @@ impl View {
             .find(|server| server.addresses.contains(&leader.ip()))
     }
 
+    /// Whether the leader has reported that the cluster's ACLs were never bootstrapped.
+    pub fn needs_acl_bootstrap(&self) -> bool {
+        let leader = self.leader().and_then(|leader| leader.agent.get());
+        leader.is_some_and(|agent| agent.needs_acl_bootstrap)
+    }
+
     /// Returns the most up-to-date server: the leader, else one that reports a leader, else the one
     /// with the newest log.
     pub fn most_current_server(&self) -> Option<(&Server, &AgentState)> {

@@ -105,6 +105,7 @@ async fn query(
         return None;
     }
     let inspector = Inspector {
+        counts_keys: inspector.counts_keys,
         kube: inspector.kube.in_namespace(&namespace),
         kubectl: Kubectl {
             namespace: namespace.clone(),

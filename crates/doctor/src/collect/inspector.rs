@@ -23,6 +23,8 @@ pub struct Inspector {
     pub kube: Kube,
     pub kubectl: Kubectl,
     pub token: Option<Secret>,
+    /// Whether to count the KV entries of each server.
+    pub counts_keys: bool,
 }
 
 /// Config, credentials and tunnels that are cached for the lifetime of an agent process.
@@ -173,7 +175,7 @@ impl Inspector {
                 let identity = session.api_identity.as_ref();
                 let api =
                     AgentClient::through_tunnel(address, is_tls, identity, self.token.as_ref())?;
-                AgentState::query(&api).await
+                AgentState::query(&api, self.counts_keys).await
             },
         )
         .await;
@@ -184,7 +186,7 @@ impl Inspector {
             let route = Route::Proxy(self.kube.clone().into());
             let api = AgentClient::new(route, is_tls, &server.name, port);
             if http_result.is_err()
-                && let Ok(agent) = AgentState::query(&api).await
+                && let Ok(agent) = AgentState::query(&api, self.counts_keys).await
             {
                 http_result = Ok(agent);
             }

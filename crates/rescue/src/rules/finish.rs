@@ -142,8 +142,7 @@ pub fn resume_and_restore(situation: &Situation) -> RuleResult {
 /// Returns the step that lets the operator's token authorize a restore into a new cluster, which
 /// has no tokens yet. Never resets ACLs that were already bootstrapped.
 fn bootstrap_acls(situation: &Situation) -> Option<RescueStep> {
-    let leader = situation.view.leader()?.agent.get()?;
-    (leader.needs_acl_bootstrap && situation.request.has_token).then(|| {
+    (situation.view.needs_acl_bootstrap() && situation.request.has_token).then(|| {
         Action::BootstrapAcls.because(
             "the new cluster has no management token: bootstrap its ACLs with your token, until \
              the restore replaces them",

@@ -145,19 +145,6 @@ pub fn deregister(view: &View, node_name: &str) -> Advice {
     ))
 }
 
-/// Returns the commands that take a snapshot on a server and download it. They use `-stale`,
-/// because the request would otherwise go to the leader, which may belong to another cluster.
-pub fn save_snapshot(view: &View, server: &str) -> Advice {
-    let file = format!("{server}.snap");
-    let save = format!("consul snapshot save -stale /tmp/{file}");
-    let download = exec(view, server, &format!("cat /tmp/{file}"));
-    Advice::command(format!(
-        "{} &&\n{} && gzip -t <{file}",
-        exec_consul(view, server, &save),
-        to_private_file(&download, &file)
-    ))
-}
-
 /// Downloads a server's own copy of the KV store.
 pub fn export_keys(view: &View, server: &str) -> Advice {
     let export = exec_consul(view, server, "consul kv export -stale");

@@ -1,0 +1,86 @@
+//! `convene snapshot save` and `convene snapshot restore`. They reach Consul's API through the same
+//! tunnels as a rescue, so they write no file in a Pod, and pass the token only in a header.
+
+mod restore;
+mod save;
+
+pub use restore::{preview_restore, restore, verify};
+pub use save::save;
+
+use super::archive::Snapshot;
+use super::execute;
+use super::signals::InterruptSignals;
+use super::token::export_token_command;
+use convene_consul::{self as consul, AgentClient};
+use convene_doctor::checks::convene_command;
+use convene_doctor::cluster::View;
+use convene_doctor::collect::Collector;
+use convene_report::{Failure, Reason};
+
+/// Runs a command, and drops it on Ctrl-C, which deletes a partial download.
+pub async fn until_interrupted<T>(
+    command: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let mut signals = InterruptSignals::catch();
+    tokio::select! {
+        // A restore that has started its upload reports the signal itself.
+        biased;
+        result = command => result,
+        () = signals.next() => Err(Failure::new(
+            Reason::SnapshotInterrupted,
+            "interrupted, so no snapshot was saved or restored",
+        )),
+    }
+}
+
+/// Returns the name and the API of the leader, or else of the server with the newest data.
+fn most_current_api<'a>(
+    collector: &Collector,
+    view: &'a View,
+) -> Result<(&'a str, AgentClient), Failure> {
+    let Some((server, _)) = view.most_current_server() else {
+        let message = format!(
+            "no server of {} that has data responds. To find out why, run `{}`",
+            view.stateful_set_ref(),
+            convene_command(view, "doctor")
+        );
+        return Err(Failure::new(Reason::SnapshotFailed, message));
+    };
+    let api = execute::api(collector, &server.name).map_err(|error| {
+        let message = format!("{error}. You need the permission to port-forward to its Pod");
+        Failure::new(Reason::SnapshotFailed, message)
+    })?;
+    Ok((&server.name, api))
+}
+
+/// Explains a request that Consul rejects until the operator changes the token or the Pod.
+fn rejection(view: &View, server: &str, error: &consul::Error) -> Option<Failure> {
+    if error.is_denied() {
+        return Some(denial(view, &error.to_string()));
+    }
+    error.is_temp_dir_unusable().then(|| {
+        let message = format!(
+            "Consul on {server} needs a writable /tmp with room for the snapshot: {error}. Mount \
+             an emptyDir at /tmp, or enlarge it"
+        );
+        Failure::new(Reason::SnapshotTempDirUnusable, message)
+    })
+}
+
+fn denial(view: &View, error: &str) -> Failure {
+    let source = export_token_command(view)
+        .map_or_default(|command| format!(". The chart stores one in a Secret: `{command}`"));
+    let message = format!(
+        "Consul's ACLs denied the request: {error}. Set CONSUL_HTTP_TOKEN or \
+         CONSUL_HTTP_TOKEN_FILE to a management token{source}"
+    );
+    Failure::new(Reason::SnapshotDenied, message)
+}
+
+fn describe(Snapshot { index, size }: Snapshot) -> String {
+    let size = match size {
+        ..1_000_000 => format!("{:.1} kB", size as f64 / 1e3),
+        _ => format!("{:.1} MB", size as f64 / 1e6),
+    };
+    format!("{size}, index {index}")
+}

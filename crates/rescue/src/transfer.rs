@@ -1,0 +1,145 @@
+//! Moves a snapshot between a local file and a server, for both `rescue` and `snapshot`.
+
+use super::archive::{ArchiveContent, Snapshot, content};
+use super::progress::{self, with_status};
+use super::text::{RESTORE_HINT, SLOW_RESTORE_HINT};
+use convene_consul::http::Consistency;
+use convene_consul::{self as consul, AgentClient};
+use convene_report::terminal::{StatusLine, print, wrapped};
+use reqwest::Response;
+use std::fs::File;
+use std::io::{self, Seek, Write};
+use std::path::Path;
+use std::pin::pin;
+use std::time::Duration;
+use tempfile::TempPath;
+use tokio::time::timeout;
+
+/// The timeout for commands that transfer a server's data.
+pub const DATA_TIMEOUT: Duration = Duration::from_secs(3600);
+/// How long to wait for more data before ending a download. Without this limit, a command would
+/// keep waiting for the end marker of a corrupt archive.
+pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a restore may take before the operator is told how to recognize a deadlock.
+const SLOW_RESTORE: Duration = Duration::from_secs(60);
+
+#[derive(Debug, thiserror::Error)]
+pub enum DownloadError {
+    #[error(transparent)]
+    Consul(#[from] consul::Error),
+    #[error("the download of the snapshot is incomplete or damaged")]
+    Incomplete,
+    /// The local file cannot be written.
+    #[error(transparent)]
+    File(#[from] io::Error),
+}
+
+/// A snapshot file on its way to a server.
+pub struct Upload {
+    /// Shares its offset with the handle that the request reads.
+    file: File,
+    size: u64,
+}
+
+/// Saves a snapshot as `file`, which only its owner can read. An existing file is replaced only
+/// once the new one is verified. A partial download is deleted, also if the future is dropped.
+pub async fn download_snapshot(
+    api: &AgentClient,
+    consistency: Consistency,
+    file: &Path,
+) -> Result<Snapshot, DownloadError> {
+    let partial_file = tempfile::Builder::new()
+        .prefix(".convene-")
+        .suffix(".incomplete")
+        .tempfile_in(directory_of(file))?;
+    let response = {
+        let _status = StatusLine::show("Waiting for Consul to take the snapshot");
+        api.snapshot(consistency, DATA_TIMEOUT).await?
+    };
+    let output = partial_file.as_file();
+    let status = || progress::line(offset(output).unwrap_or(0), None);
+    with_status(status, receive(response, output)).await?;
+    let _status = StatusLine::show("Verifying the snapshot");
+    let Ok(ArchiveContent::Snapshot(snapshot)) = content(partial_file.path()).await else {
+        return Err(DownloadError::Incomplete);
+    };
+    persist(partial_file.into_temp_path(), file)?;
+    Ok(snapshot)
+}
+
+/// Writes the body to `file` until it ends, breaks off or stalls. Only the checksums can tell
+/// whether it is complete, because Consul reports a late error with the status 200.
+async fn receive(mut response: Response, mut file: &File) -> io::Result<()> {
+    while let Ok(Ok(Some(chunk))) = timeout(STALL_TIMEOUT, response.chunk()).await {
+        file.write_all(&chunk)?;
+    }
+    Ok(())
+}
+
+/// Gives a download its final name, and flushes it to disk, because a later step may destroy the
+/// original.
+pub fn persist(download: TempPath, file: &Path) -> io::Result<()> {
+    File::open(&download)?.sync_all()?;
+    download.persist(file)?;
+    // Some file systems cannot sync a directory.
+    let _ = File::open(directory_of(file)).and_then(|directory| directory.sync_all());
+    Ok(())
+}
+
+fn directory_of(file: &Path) -> &Path {
+    let parent = file.parent().filter(|parent| *parent != "");
+    parent.unwrap_or(Path::new("."))
+}
+
+fn offset(mut file: &File) -> io::Result<u64> {
+    file.stream_position()
+}
+
+/// Verifies `file`, or returns why it cannot be restored. A corrupt snapshot can crash the leader.
+pub async fn check_snapshot(file: &Path) -> Result<Snapshot, String> {
+    let _status = StatusLine::show("Verifying the snapshot");
+    let why = match content(file).await {
+        Ok(ArchiveContent::Snapshot(snapshot)) => return Ok(snapshot),
+        Ok(ArchiveContent::SavedData) => {
+            format!("It contains a server's saved data. {RESTORE_HINT}")
+        }
+        Ok(ArchiveContent::Other) => "Create one with `convene snapshot save FILE`.".to_owned(),
+        // Omit the error, because it can quote secrets from the file.
+        Err(_) => "It is truncated or damaged, or has another format.".to_owned(),
+    };
+    let file = file.display();
+    Err(format!(
+        "{file} is not a Consul snapshot, so nothing was changed. {why}"
+    ))
+}
+
+impl Upload {
+    pub fn open(file: &Path) -> io::Result<Self> {
+        let file = File::open(file)?;
+        let size = file.metadata()?.len();
+        Ok(Self { file, size })
+    }
+
+    /// Sends the snapshot, and waits until Consul has restored it.
+    pub async fn restore(&self, api: &AgentClient) -> Result<(), consul::Error> {
+        let file = self.file.try_clone().map_err(|error| consul::Error::File {
+            path: "the snapshot".into(),
+            reason: error.to_string(),
+        })?;
+        let status = || match offset(&self.file) {
+            Ok(sent) if sent < self.size => progress::line(sent, Some(self.size)),
+            _ => "Waiting for Consul to load the snapshot".to_owned(),
+        };
+        let mut request = pin!(api.restore_snapshot(file, DATA_TIMEOUT));
+        if let Ok(result) = timeout(SLOW_RESTORE, with_status(status, &mut request)).await {
+            return result;
+        }
+        print(wrapped(SLOW_RESTORE_HINT, "   "));
+        with_status(status, request).await
+    }
+
+    /// Whether Consul may have received the whole file. It changes nothing until it has.
+    pub fn may_have_arrived(&self) -> bool {
+        !offset(&self.file).is_ok_and(|sent| sent < self.size)
+    }
+}
