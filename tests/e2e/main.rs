@@ -28,6 +28,7 @@ mod recovery;
 mod rescue;
 mod restarts;
 mod secrets;
+mod snapshot;
 mod statefulset;
 mod strict;
 mod sync;

@@ -1,5 +1,6 @@
 //! Tests that the commands in the runbook and the operations pages work and preserve the cluster.
 
+use crate::snapshot;
 use reqwest::Method;
 use serde_json::json;
 use support::namespace::{SERVERS, TestNamespace};
@@ -25,12 +26,10 @@ fn every_command_of_the_runbook_works_and_keeps_the_cluster() {
         ("storage.md", "Grow the disks"),
         ("security.md", "A new certificate or agent's token"),
         ("security.md", "A new certificate authority"),
-        ("backups.md", "Save or restore a snapshot manually"),
+        ("backups.md", snapshot::HEADING),
     ];
     for (number, (page, situation)) in situations.into_iter().enumerate() {
         println!("{situation}");
-        // Write a KV entry first. Consul cannot take a snapshot while the last log entry is a
-        // configuration change.
         let key = format!("/v1/kv/{number}");
         servers.request_any(Method::PUT, &key, "x");
         if situation == "A bad rollout" {
@@ -53,6 +52,11 @@ fn every_command_of_the_runbook_works_and_keeps_the_cluster() {
             servers.run_block(page, situation, "rollout undo", &[]);
         } else if situation == "A new certificate authority" {
             rotate_ca_with_a_repeated_step(&servers);
+        } else if situation == snapshot::HEADING {
+            snapshot::save_and_restore(&servers, &state, Acls::On);
+            for text in ["kubectl exec -i", "deregister"] {
+                servers.run_block(page, situation, text, &[]);
+            }
         } else {
             run().unwrap();
         }

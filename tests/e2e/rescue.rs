@@ -1,5 +1,6 @@
-//! Tests `convene rescue` on servers that run without convene.
+//! Tests `convene rescue` and `convene snapshot` on servers that run without convene.
 
+use crate::snapshot;
 use reqwest::Method;
 use serde_json::json;
 use std::process::Command;
@@ -28,13 +29,13 @@ kubectl create configmap consul --from-literal=CONSUL_HTTP_ADDR=localhost:8501 -
 
 /// Starts the servers, writes test data of every kind (the [`WholeState`]), and waits until each
 /// server has all of it.
-fn start(acls: Acls, consul_image: &'static str) -> (TestNamespace, WholeState) {
+fn start(acls: Acls, consul_image: &'static str, manifest: &str) -> (TestNamespace, WholeState) {
     let mut servers = TestNamespace::new(if acls == Acls::On { &["tls"] } else { &[] });
     servers.consul_image = consul_image;
     if acls == Acls::On {
         servers.run_script(SECURE, &[("TOKEN", TOKEN)]).unwrap();
     }
-    servers.apply_manifest(MANIFEST);
+    servers.apply_manifest(manifest);
     servers.wait_for_cluster(3);
     let state = servers.store_whole_state(acls);
     servers.assert_whole_state(&state);
@@ -62,7 +63,7 @@ fn rescue(servers: &TestNamespace, state: &WholeState) {
 #[test]
 fn rescue_recovers_from_two_lost_disks_and_its_archive_restores_a_new_cluster() {
     // Only for 1.22 and later does the rescue take a snapshot from a copy of the log.
-    let (servers, state) = start(Acls::On, "CONSUL_1_22_IMAGE");
+    let (servers, state) = start(Acls::On, "CONSUL_1_22_IMAGE", MANIFEST);
     servers.kubectl("delete pvc data-consul-1 data-consul-2 --wait=false");
     servers.kubectl("delete pod consul-1 consul-2 --force --grace-period=0");
     rescue(&servers, &state);
@@ -97,8 +98,20 @@ fn rescue_recovers_from_two_lost_disks_and_its_archive_restores_a_new_cluster() 
 }
 
 #[test]
-fn servers_scaled_down_long_ago_rejoin_with_their_data() {
-    let (servers, state) = start(Acls::Off, "CONSUL_IMAGE");
+fn read_only_servers_restore_a_snapshot_and_rejoin_long_after_a_scale_down() {
+    let manifest = MANIFEST
+        .replace(
+            "{allowPrivilege",
+            "{readOnlyRootFilesystem: true, allowPrivilege",
+        )
+        .replace(
+            "volumeMounts: [",
+            "volumeMounts: [{name: tmp, mountPath: /tmp}, ",
+        )
+        .replace("volumes: [", "volumes: [{name: tmp, emptyDir: {}}, ");
+    let (servers, state) = start(Acls::Off, "CONSUL_IMAGE", &manifest);
+    snapshot::save_and_restore(&servers, &state, Acls::Off);
+
     // Take Raft snapshots, so that Consul drops no log entries when the servers restart.
     servers.take_raft_snapshots();
     // After a week offline, Consul refuses to start and advises deleting the data.

@@ -2,6 +2,7 @@
 //! volumes.
 
 use crate::migration::parallel_manifest;
+use crate::snapshot;
 use reqwest::Method;
 use std::net::{IpAddr, SocketAddr};
 use support::agent::ids;
@@ -71,8 +72,12 @@ fn forms_a_cluster_and_uses_the_token(flags: &str) {
     // Consul cannot take a snapshot while the last log entry is a configuration change.
     servers.request_any(Method::PUT, "/v1/kv/a", "x");
     let variables = [management[1], ("POD", "consul-0")];
-    let heading = "Save or restore a snapshot manually";
-    servers.run_block("backups.md", heading, "snapshot save", &variables);
+    servers.run_block(
+        "backups.md",
+        snapshot::HEADING,
+        "kubectl exec -i",
+        &variables,
+    );
     servers.sh("consul snapshot inspect backup.snap");
 }
 
@@ -178,14 +183,12 @@ fn single_server_gets_its_first_volume_through_a_snapshot() {
     let refusal = servers.run_script("convene inject consul.yaml", &[]);
     assert!(refusal.unwrap_err().contains("--lose-data"));
 
-    let pod = [("POD", "consul-0"), ("CONTAINER", "consul")];
-    let snapshots = "Save or restore a snapshot manually";
-    servers.run_block("backups.md", snapshots, "snapshot save", &pod);
+    servers.sh(&snapshot::command("save"));
     servers.write_file("consul.yaml", &manifest);
     servers
         .run_commands("storage.md", "Add volumes to one or two servers")
         .unwrap();
-    servers.run_block("backups.md", snapshots, "snapshot restore", &pod);
+    servers.sh(&snapshot::command("restore"));
     servers.delete(&[0]);
     servers.wait_for_cluster(1);
     servers.assert_whole_state(&state);

@@ -1,6 +1,7 @@
 //! Installs the servers as a Helm release, and runs the guide's commands for the post-renderer.
 
 use super::{MANIFEST, SECRETS, SECURE_CONFIG, add_services_and_role, bootstrap_acls};
+use crate::snapshot;
 use std::fs;
 use support::agent::{ListedVoter, ids};
 use support::command::{repository, variable};
@@ -115,6 +116,13 @@ fn add_restart_and_remove(acls: Acls) {
     let release = Release::new(acls);
     let state = release.install("CONSUL_IMAGE");
     let before = release.servers.wait_for_voters(3);
+    if acls == Acls::On {
+        // In a real release, the chart creates this Secret.
+        release.servers.kubectl(&format!(
+            "create secret generic consul-bootstrap-acl-token --from-literal=token={TOKEN}"
+        ));
+        snapshot::save_and_restore(&release.servers, &state, acls);
+    }
     release.servers.take_raft_snapshots();
     release.sh(&block(GUIDE, ADD, "helm get manifest"));
     let token = if acls == Acls::On { TOKEN } else { "" };

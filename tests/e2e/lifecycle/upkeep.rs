@@ -2,6 +2,7 @@
 //! restores from backups in an encrypted bucket.
 
 use super::{Disruption, Lifecycle};
+use crate::snapshot;
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::iter::repeat_with;
@@ -218,14 +219,11 @@ fn lose_volumes(life: &Lifecycle) {
 fn lose_secrets(life: &Lifecycle) {
     let servers = &life.servers;
     let run_manual_step = |text| {
-        servers.run_block(
-            "backups.md",
-            "Save or restore a snapshot manually",
-            text,
-            &[],
-        )
+        let token = token(life, "management");
+        let variables = [("CONSUL_HTTP_TOKEN", &*token)];
+        servers.run_block("backups.md", snapshot::HEADING, text, &variables);
     };
-    run_manual_step("snapshot save");
+    run_manual_step("convene snapshot save");
     let size: u64 = servers.sh("wc -c <backup.snap").trim().parse().unwrap();
     assert!(size > REQUEST_LIMIT, "{size}");
     servers.sh("helm uninstall consul --wait");
@@ -234,7 +232,7 @@ fn lose_secrets(life: &Lifecycle) {
     ));
     servers.kubectl("delete secret,configmap -l app.kubernetes.io/managed-by=consul-secure");
     life.install();
-    run_manual_step("snapshot restore");
+    run_manual_step("convene snapshot restore");
     for name in TOKENS {
         servers.wait_for(name, || life.token_status(&token(life, name)) == 200);
     }
