@@ -87,7 +87,7 @@ pub fn persist(download: TempPath, file: &Path) -> io::Result<()> {
 }
 
 fn directory_of(file: &Path) -> &Path {
-    let parent = file.parent().filter(|parent| *parent != "");
+    let parent = file.parent().filter(|parent| !parent.is_empty());
     parent.unwrap_or(Path::new("."))
 }
 
