@@ -22,6 +22,7 @@ fn every_command_of_the_runbook_works_and_keeps_the_cluster() {
         ("runbook.md", "A bad rollout"),
         ("recovery.md", "A restore deadlocks a server"),
         ("runbook.md", "Start without convene"),
+        ("operate.md", "Move the leader"),
         ("operate.md", "Stop one server"),
         ("storage.md", "Grow the disks"),
         ("security.md", "A new certificate or agent's token"),

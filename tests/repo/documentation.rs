@@ -15,10 +15,11 @@ use support::markdown::{CodeBlock, Markdown};
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 /// The pages on which every untested shell block must state why it is not tested.
-const OPERATIONS_PAGES: [&str; 10] = [
+const OPERATIONS_PAGES: [&str; 11] = [
     "backups.md",
     "errors.md",
     "monitoring.md",
+    "operate-hashicorp-chart.md",
     "operate.md",
     "recovery.md",
     "remove.md",

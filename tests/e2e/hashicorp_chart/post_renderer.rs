@@ -1,19 +1,54 @@
 //! Installs the servers as a Helm release, and runs the guide's commands for the post-renderer.
 
+mod operate;
+
 use super::{MANIFEST, SECRETS, SECURE_CONFIG, add_services_and_role, bootstrap_acls};
-use crate::snapshot;
 use std::fs;
 use support::agent::{ListedVoter, ids};
 use support::command::{repository, variable};
 use support::namespace::doc_commands::block;
-use support::namespace::{TOKEN, TestNamespace};
+use support::namespace::{TOKEN, TestNamespace, consul_upgrade};
 use support::whole_state::{Acls, WholeState};
 use support::writer::LIGHT_WRITE_INTERVAL;
 
 const GUIDE: &str = "hashicorp-chart.md";
+const OPERATE: &str = "operate-hashicorp-chart.md";
 const ADD: &str = "Add convene with a post-renderer";
 const MOVE: &str = "Move from per-Pod Services to the post-renderer";
 const REMOVE: &str = "Remove the post-renderer";
+
+/// The values of the chart. Those under `server` have the names that HashiCorp's chart uses.
+const VALUES: &str = r#"
+update: first
+topologyKey: kubernetes.io/hostname
+server: {replicas: 3, storage: 1Gi, extraConfig: '{"log_level": "INFO"}'}
+"#;
+
+/// The replacements that turn [`MANIFEST`] into a template.
+const TEMPLATE_EDITS: [(&str, &str); 8] = [
+    ("IMAGE", "{{ .Values.server.image }}"),
+    // HashiCorp's chart has a checksum of the config, so scaling restarts the servers.
+    (
+        "UPDATE",
+        "{{ .Values.update }}{{ .Values.server.replicas }}",
+    ),
+    ("PARTITION", "0"),
+    ("replicas: 3", "replicas: {{ .Values.server.replicas }}"),
+    (r#"expect": 3"#, r#"expect": {{ .Values.server.replicas }}"#),
+    ("storage: 1Gi", "storage: {{ .Values.server.storage }}"),
+    (
+        r#"{"log_level": "INFO"}"#,
+        "{{ .Values.server.extraConfig }}",
+    ),
+    ("kubernetes.io/hostname", "{{ .Values.topologyKey }}"),
+];
+
+/// Fills in the placeholders for the chart and convene's image, as a reader of the docs would.
+fn fill_placeholders(script: &str) -> String {
+    script
+        .replace("hashicorp/consul --version=CHART-VERSION", "./chart")
+        .replace("REGISTRY/convene:0.1.0", &variable("CONVENE_IMAGE"))
+}
 
 struct Release {
     servers: TestNamespace,
@@ -28,13 +63,13 @@ impl Release {
         });
         servers.write_interval = LIGHT_WRITE_INTERVAL;
         fs::create_dir_all(servers.directory.path().join("chart/templates")).unwrap();
-        let template = MANIFEST
-            .replace("NAMESPACE", &servers.namespace)
-            .replace("IMAGE", "{{ .Values.server.image }}")
-            .replace("UPDATE", "{{ .Values.update }}")
-            .replace("PARTITION", "0");
+        let mut template = MANIFEST.replace("NAMESPACE", &servers.namespace);
+        for (text, replacement) in TEMPLATE_EDITS {
+            assert!(template.contains(text), "{text}");
+            template = template.replace(text, replacement);
+        }
         servers.write_file("chart/templates/servers.yaml", &template);
-        servers.write_file("chart/values.yaml", "update: first");
+        servers.write_file("chart/values.yaml", VALUES);
         servers.write_file(
             "chart/Chart.yaml",
             "{apiVersion: v2, name: consul, version: 1.0.0}",
@@ -51,10 +86,9 @@ impl Release {
         release
     }
 
-    /// Installs the release with the image in this environment variable, and stores test data.
+    /// Installs the release with this image, and stores test data.
     fn install(&self, image: &str) -> WholeState {
         let servers = &self.servers;
-        let image = variable(image);
         self.sh(&format!(
             "helm install consul ./chart --set server.image={image}"
         ));
@@ -63,8 +97,7 @@ impl Release {
         }
         servers.wait_for_cluster(3);
         if self.acls == Acls::On {
-            let variables = [("CONSUL_HTTP_TOKEN", TOKEN)];
-            servers.run_block(GUIDE, ADD, "acl policy create", &variables);
+            self.sh_with_token(&block(GUIDE, ADD, "acl policy create"));
         }
         servers.store_whole_state(self.acls)
     }
@@ -73,30 +106,58 @@ impl Release {
         let home = self.servers.directory.path().join("helm");
         let home = home.to_str().unwrap();
         let variables = [
-            ("CHART", "./chart"),
-            ("CHART_VERSION", "1.0.0"),
             ("HELM_DATA_HOME", home),
             ("HELM_PLUGINS", &format!("{home}/plugins")),
         ];
         self.servers.run_script(script, &variables).unwrap();
     }
 
-    /// Runs the guide's `helm upgrade` with further flags, under write load. Asserts that no write
-    /// is lost, and returns the fewest voters and the final ones.
-    fn upgrade(&self, heading: &str, flags: &str) -> (usize, Vec<ListedVoter>) {
-        let script = block(GUIDE, heading, "helm upgrade")
-            .replace("--reuse-values", &format!("--reuse-values {flags}"));
-        let (writes, voters) = self.servers.disturb(3, || self.sh(&script));
+    /// With ACLs, first exports the management token as the guide does.
+    fn sh_with_token(&self, script: &str) {
+        let export = match self.acls {
+            Acls::On => block(GUIDE, ADD, "consul-bootstrap-acl-token"),
+            Acls::Off => String::new(),
+        };
+        self.sh(&format!("{export}{script}"));
+    }
+
+    /// Writes `upgrade.sh`, with further flags for Helm.
+    fn save_upgrade_command(&self, flags: &str) {
+        let script = block(OPERATE, "Save the upgrade command", "helm upgrade")
+            .replace("--reuse-values", &format!("{flags} --reuse-values"));
+        self.servers
+            .write_file("upgrade.sh", &fill_placeholders(&script));
+    }
+
+    /// Runs a script under write load, and waits for `count` voters, which it returns. Asserts that
+    /// no write is lost and that there are always at least two voters.
+    fn change(&self, count: usize, script: &str) -> Vec<ListedVoter> {
+        let (writes, voters) = self.servers.disturb(count, || self.sh(script));
         writes.assert_none_lost();
-        (writes.fewest_voters(), voters)
+        assert!(writes.fewest_voters() >= 2);
+        voters
+    }
+
+    /// Follows the guide from its preview to the first rollout, and returns the voters.
+    fn add_convene(&self) -> Vec<ListedVoter> {
+        let before = self.servers.wait_for_voters(3);
+        self.servers.take_raft_snapshots();
+        self.sh(&block(GUIDE, ADD, "helm get manifest"));
+        self.sh_with_token(&block(GUIDE, ADD, "snapshot save"));
+        self.sh("consul snapshot inspect backup.snap");
+        self.save_upgrade_command("");
+        let after = self.change(3, &block(GUIDE, ADD, "upgrade.sh"));
+        assert_eq!(ids(&after), ids(&before));
+        let generated = "get service --selector=convene.dev/stateful-set --output=name";
+        assert_eq!(self.servers.kubectl(generated), "");
+        after
     }
 
     /// Follows the guide back to plain Consul.
     fn remove_convene(&self, before: &[ListedVoter], state: &WholeState) {
         let servers = &self.servers;
         servers.take_raft_snapshots();
-        let (fewest_voters, after) = self.upgrade(REMOVE, "");
-        assert!(fewest_voters >= 2);
+        let after = self.change(3, &fill_placeholders(&block(GUIDE, REMOVE, "helm upgrade")));
         servers.wait_for_finding("ConveneRemoved", TOKEN);
         servers.run_block(GUIDE, REMOVE, "kubectl delete", &[]);
         assert_eq!(
@@ -112,57 +173,51 @@ impl Release {
     }
 }
 
-fn add_restart_and_remove(acls: Acls) {
-    let release = Release::new(acls);
-    let state = release.install("CONSUL_IMAGE");
-    let before = release.servers.wait_for_voters(3);
-    if acls == Acls::On {
-        // In a real release, the chart creates this Secret.
-        release.servers.kubectl(&format!(
-            "create secret generic consul-bootstrap-acl-token --from-literal=token={TOKEN}"
-        ));
-        snapshot::save_and_restore(&release.servers, &state, acls);
-    }
-    release.servers.take_raft_snapshots();
-    release.sh(&block(GUIDE, ADD, "helm get manifest"));
-    let token = if acls == Acls::On { TOKEN } else { "" };
-    let variables = [("CONSUL_HTTP_TOKEN", token)];
-    release
-        .servers
-        .run_block(GUIDE, ADD, "snapshot save", &variables);
-    release.sh("consul snapshot inspect backup.snap");
-    for flags in ["", "--set update=later"] {
-        let (fewest_voters, after) = release.upgrade(ADD, flags);
-        assert!(fewest_voters >= 2);
-        assert_eq!(ids(&after), ids(&before));
-    }
-    // Without its token, convene would have the finding `TokenMissing` too.
-    release.servers.assert_only_finding("CpuLimit", TOKEN);
-    let generated = "get service --selector=convene.dev/stateful-set --output=name";
-    assert_eq!(release.servers.kubectl(generated), "");
-    release.remove_convene(&before, &state);
-}
-
 #[test]
 fn post_renderer_adds_and_removes_convene() {
-    add_restart_and_remove(Acls::Off);
+    let (old, new) = consul_upgrade();
+    let release = Release::new(Acls::Off);
+    let state = release.install(&old);
+    let voters = release.add_convene();
+    assert_eq!(ids(&operate::upgrade_consul(&release, &new)), ids(&voters));
+    release.servers.assert_only_finding("CpuLimit", TOKEN);
+    operate::upgrade_chart(&release);
+    release.remove_convene(&voters, &state);
 }
 
 #[test]
 fn post_renderer_adds_and_removes_convene_with_acls_and_tls() {
-    add_restart_and_remove(Acls::On);
+    let release = Release::new(Acls::On);
+    let state = release.install(&variable("CONSUL_IMAGE"));
+    let voters = release.add_convene();
+    // Without its token, convene would have the finding `TokenMissing` too.
+    release.servers.assert_only_finding("CpuLimit", TOKEN);
+    assert_eq!(ids(&operate::change_setting(&release)), ids(&voters));
+    assert_eq!(ids(&operate::scale_up_and_down(&release)), ids(&voters));
+    operate::move_leader(&release);
+    operate::grow_disks(&release);
+    let voters = operate::replace_disk(&release);
+    operate::save_and_restore(&release);
+    release.remove_convene(&voters, &state);
 }
 
 #[test]
 fn post_renderer_takes_over_the_per_pod_services() {
     let release = Release::new(Acls::On);
-    add_services_and_role(&release.servers);
-    let state = release.install("CONSUL_CONVENE_IMAGE");
-    let before = release.servers.wait_for_voters(3);
-    for flags in ["", "--set update=later"] {
+    let servers = &release.servers;
+    add_services_and_role(servers);
+    let state = release.install(&variable("CONSUL_CONVENE_IMAGE"));
+    let before = servers.wait_for_voters(3);
+    release.save_upgrade_command("--post-renderer-args=--pod-services=true");
+    let take_over = block(GUIDE, MOVE, "upgrade.sh");
+    let take_over = format!("IMAGE={}\n{take_over}", variable("CONSUL_IMAGE"));
+    for script in [take_over.as_str(), "sh upgrade.sh --set update=later"] {
+        let (writes, after) = servers.disturb(3, || release.sh(script));
+        writes.assert_none_lost();
+        assert_eq!(writes.fewest_voters(), 3);
         // The voters include their addresses, which are the ClusterIPs.
-        assert_eq!(release.upgrade(MOVE, flags), (3, before.clone()));
+        assert_eq!(after, before);
     }
-    release.servers.assert_only_finding("CpuLimit", TOKEN);
+    servers.assert_only_finding("CpuLimit", TOKEN);
     release.remove_convene(&before, &state);
 }
