@@ -10,7 +10,7 @@ BINARY = $(TARGET)/$(HOST)/release/convene
 # `$(call ON_CLUSTER,FLAG)` passes a flag to that script.
 ON_CLUSTER = variables=$$(tests/e2e/images $(1)); eval "$$variables";
 
-.PHONY: help demo test e2e e2e-core bench-cluster bench-node bench-idle bench-inject bench-backup bench-rescue bench-snapshot chaos mutants reference lint static clean
+.PHONY: help demo test e2e e2e-core bench-cluster bench-node bench-idle bench-inject bench-backup bench-rescue bench-snapshot chaos mutants reference consul-version lint static clean
 
 help: ## list these targets
 	@sed -n 's/^\([a-z0-9-]*\):.*## /make \1\t/p' $(firstword $(MAKEFILE_LIST)) | expand -t 20
@@ -80,6 +80,15 @@ mutants: ## check that a test notices each change to the rules since BASE=origin
 # Runs in name order, so the manifests (`chart::`) are written before the pages that read them.
 reference: ## generate docs/reference from the source code, and manifests from the chart; needs Helm
 	UPDATE=1 cargo test --locked --workspace --quiet --lib --test integration -- --test-threads=1 --include-ignored up_to_date
+
+# The files that name the default version. Elsewhere, a version records what was measured or tested.
+DEFAULT_CONSUL_FILES = CONTRIBUTING.md Dockerfile deploy docs tests/chart/values.yaml tests/e2e tests/support/find-consul
+
+consul-version: ## change the default version of Consul to VERSION=X.Y.Z
+	@[[ "$(VERSION)" =~ ^[0-9]+\.[0-9]+\.[0-9]+$$ ]] || { echo "usage: make $@ VERSION=X.Y.Z" >&2; exit 64; }
+	old=$$(sed -n 's/^appVersion: //p' deploy/Chart.yaml); \
+	git grep -lF "$$old" -- $(DEFAULT_CONSUL_FILES) | \
+		xargs sed -Ei "s/(consul:|consul-convene:|[tT]ag: |appVersion: |^VERSION=|image.tag. \| .)$${old//./\\.}\b/\1$(VERSION)/g"
 
 lint: ## check formatting, code and documentation; also scripts and dependencies if shellcheck and cargo-deny are installed
 	cargo fmt --all --check
