@@ -80,6 +80,14 @@ fn all_clients_return_after_a_rollout_of_servers_and_clients() {
     servers.wait_for("clients that joined", are_alive);
     servers.kubectl("rollout restart statefulset/consul-server");
     servers.wait_for_rollout("statefulset/consul-server");
+    // A withdrawal needs the token's permissions, and the leader's gossip port behind its Service.
+    // On a busy machine, one can time out.
+    let has_withdrawn = |ordinal| {
+        let state = servers.exec(&servers.pod(ordinal), "cat /consul/data/convene/state.json");
+        let state: Value = serde_json::from_str(&state.unwrap()).unwrap();
+        state["last_restart"]["withdrawal"].is_number()
+    };
+    assert!((0..3).any(has_withdrawn));
     servers
         .run_commands("applications.md", "A client on each node")
         .unwrap();
