@@ -213,8 +213,8 @@ pub struct RunArgs {
     pub refuse_reads_until_ready: Option<bool>,
     /// Whether a restarting server withdraws from the clients' server lists
     ///
-    /// Client agents then stop using the server before it stops, and its locks last for 24 s
-    /// instead of 6 s.
+    /// Client agents then stop using the server before it stops, and the leader keeps its locks
+    /// for longer while it is down.
     #[arg(
         long,
         env = "CONVENE_WITHDRAW",

@@ -6,12 +6,14 @@ mod http;
 mod open_query;
 pub mod probes;
 pub mod recovery_agent;
+mod refutation;
 pub mod stand_in;
 mod supervisor;
 mod version;
 
 use super::monitor::queries::AgentObserver;
 use crate::lifecycle::cluster::peers_json;
+use crate::lifecycle::context::Context;
 use crate::lifecycle::executor::restart_on_panic;
 use crate::lifecycle::monitor::Monitor;
 use crate::lifecycle::observe::disk::DiskWatcher;
@@ -33,7 +35,9 @@ use nix::sys::signal::Signal;
 use probes::Probes;
 use recovery_agent::{RecoveryOutcome, complete_recovery};
 use stand_in::StandIn;
+use std::convert::Infallible;
 use std::ffi::OsString;
+use std::future::pending;
 use std::pin::pin;
 use std::process::ExitCode;
 use supervisor::{SuperviseOutcome, Supervisor};
@@ -224,14 +228,23 @@ async fn run_once(
     Ok(AfterRun::Exit(ExitCode::SUCCESS))
 }
 
-/// Runs the monitor, the [version check](version) and, on a client, the [open query](open_query).
+/// Runs the monitor and the [version check](version). Also runs the [open query](open_query) on a
+/// client, and the [`refutation`] on a server.
 async fn until_restart_is_due(monitor: &Monitor) -> RestartCause {
     let context = &monitor.context;
     let is_client = context.config.is_client();
+    let refutation = async {
+        let worker = monitor.worker.concurrent();
+        let work =
+            async |context: &Context| refutation::join_servers_after_withdrawal(context).await;
+        worker.run(work).await;
+        pending::<Infallible>().await
+    };
     tokio::select! {
         cause = restart_on_panic("monitor", || monitor.run()) => cause,
         never = version::warn_if_too_old(context) => match never {},
         never = open_query::keep_open(&context.consul), if is_client => match never {},
+        never = refutation, if !is_client => match never {},
     }
 }
 

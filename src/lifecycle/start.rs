@@ -27,7 +27,7 @@ mod facts;
 mod log_store;
 mod missing_log;
 mod node_id;
-mod old_address;
+pub mod old_address;
 mod other_cluster;
 mod overrides;
 mod progress;

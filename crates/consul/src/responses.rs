@@ -182,6 +182,10 @@ impl Member {
         self.addr.parse().ok()
     }
 
+    pub fn gossip_address(&self) -> Option<SocketAddr> {
+        Some(SocketAddr::new(self.ip()?, self.port))
+    }
+
     pub fn is_alive(&self) -> bool {
         self.status == 1
     }

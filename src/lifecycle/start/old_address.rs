@@ -54,17 +54,44 @@ pub(super) async fn announce(
     node_id: Option<&str>,
     advertise: IpAddr,
 ) {
-    let announcement = Announcement::new(context, facts, node_id, advertise);
+    let announcement = Announcement::new(context, peers(context, facts), node_id, advertise);
     match announcement.run_with_timeout().await {
         Ok(()) => {}
         // Peers that are not running have no member list to update.
         Err(GossipBlocker::NoResponse(_))
             if !facts.discovery.peers.iter().any(Peer::is_running) => {}
-        Err(blocker) => warn!(
-            reason = %Reason::OldAddressKept,
-            "peers may reject this server's new address for a minute: {blocker}"
-        ),
+        Err(blocker) => warn_about(&blocker),
     }
+}
+
+/// Like [`announce`], for an agent that is already running at the address that Consul chose.
+pub async fn announce_after_start(
+    context: &Context,
+    peers: Vec<SocketAddr>,
+    node_id: &str,
+    advertise: IpAddr,
+) {
+    let announcement = Announcement::new(context, peers, Some(node_id), advertise);
+    if let Err(blocker) = announcement.run_with_timeout().await {
+        warn_about(&blocker);
+    }
+}
+
+fn warn_about(blocker: &GossipBlocker) {
+    warn!(
+        reason = %Reason::OldAddressKept,
+        "peers may reject this server's new address for a minute: {blocker}"
+    );
+}
+
+/// Returns the gossip addresses of the discovered peers. Gossip needs no TLS certificate, so a peer
+/// whose status query failed may still respond there.
+fn peers(context: &Context, facts: &StartFacts<'_>) -> Vec<SocketAddr> {
+    let peers = facts.discovery.peers.iter();
+    peers
+        .filter(|peer| peer.view().is_some() || peer.status.is_unknown())
+        .filter_map(|peer| peer.gossip_address(context.config.serf_port()))
+        .collect()
 }
 
 /// Runs the announcement before the start decision is acted on, if this server is about to join
@@ -82,7 +109,7 @@ pub(super) async fn announce_dead_predecessor(
     if !has_changed(facts, advertise, last_gossip_address) {
         return false;
     }
-    let mut announcement = Announcement::new(context, facts, None, advertise);
+    let mut announcement = Announcement::new(context, peers(context, facts), None, advertise);
     if !announcement.finds_dead_predecessor().await {
         return false;
     }
@@ -93,7 +120,7 @@ pub(super) async fn announce_dead_predecessor(
 impl<'a> Announcement<'a> {
     fn new(
         context: &'a Context,
-        facts: &StartFacts<'_>,
+        peers: Vec<SocketAddr>,
         node_id: Option<&'a str>,
         advertise: IpAddr,
     ) -> Self {
@@ -105,15 +132,7 @@ impl<'a> Announcement<'a> {
                 node_id,
                 gossip_address: SocketAddr::new(advertise, serf_port),
             },
-            // Gossip needs no TLS certificate, so a peer whose status query failed may still
-            // respond on its gossip port.
-            member_lists: facts
-                .discovery
-                .peers
-                .iter()
-                .filter(|peer| peer.view().is_some() || peer.status.is_unknown())
-                .filter_map(|peer| Some((peer.gossip_address(serf_port)?, Vec::new())))
-                .collect(),
+            member_lists: peers.into_iter().map(|peer| (peer, Vec::new())).collect(),
             announced: BTreeSet::new(),
             timeout_blocker: GossipBlocker::NotConfirmed,
         }

@@ -10,7 +10,7 @@ use crate::lifecycle::gossip::{encryption, exchange};
 use crate::lifecycle::own_pod::PodStatus;
 use convene_consul::gossip::{self, Encryption, left_packet};
 use convene_report::Reason;
-use convene_rules::stop::withdrawal::{Obstacle, Parties, WithdrawalFacts, decide};
+use convene_rules::stop::withdrawal::{Obstacle, Parties, STEP_NAME, WithdrawalFacts, decide};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -37,7 +37,7 @@ enum Error {
     Gossip(#[from] gossip::Error),
     #[error("convene cannot open a UDP socket: {0}")]
     Socket(#[from] io::Error),
-    #[error("that took more than {TIMEOUT:?}")]
+    #[error("the withdrawal took more than {TIMEOUT:?}")]
     Timeout,
 }
 
@@ -59,23 +59,21 @@ impl Shutdown<'_> {
         .await;
         if self.withdrawal.is_some() {
             sleep(DRAIN_TIME).await;
-            self.record_step(
-                "withdrawal",
-                "this server withdrew from the clients",
-                started,
-            );
+            self.record_step(STEP_NAME, "this server withdrew from the clients", started);
         }
     }
 
     async fn plan_withdrawal(&self) -> Result<Withdrawal, Error> {
-        let (cluster, agent, pod) = tokio::join!(
+        let (cluster, agent, cleanup, pod) = tokio::join!(
             self.local.own_view(),
             self.local.agent.agent_self(),
+            self.local.agent.dead_server_cleanup(),
             timeout(POLL_INTERVAL, self.context.pod.read()),
         );
         let parties = decide(&WithdrawalFacts {
             cluster: &cluster,
             agent: agent.as_ref().ok(),
+            cleans_up_dead_servers: cleanup.ok().flatten(),
             is_pod_replaced: matches!(pod, Ok(Ok(PodStatus::Replaced))),
         })?;
         Ok(Withdrawal {
@@ -126,7 +124,7 @@ async fn attempt<T>(work: impl Future<Output = Result<T, Error>>) -> Option<T> {
         .inspect_err(|error| {
             info!(
                 reason = %Reason::NotWithdrawn, why = ?error,
-                "this server does not withdraw from the clients' server lists, because {error}"
+                "the clients may keep using this server while it is down, because {error}"
             );
         })
         .ok()

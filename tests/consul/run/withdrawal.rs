@@ -4,20 +4,24 @@ use super::new_address::{NEW_KEY, OLD_KEY};
 use super::pods::{FAILED, TOKEN, status};
 use crate::consul::contract::gossip_entry;
 use convene_consul::gossip::{Encryption, MemberState};
+use convene_consul::serf_snapshot::SERF_SNAPSHOT_FILE;
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::iter::zip;
 use support::command::consul_binary;
 use support::local_cluster::{
-    SLOW_ELECTIONS, create_certificates, sort_leader_first, start_with, three_servers,
-    until_all_ready, until_voters,
+    NO_DEAD_SERVER_CLEANUP, SLOW_ELECTIONS, create_certificates, sort_leader_first, start_with,
+    three_servers, until_all_ready, until_voters,
 };
-use support::server::LocalServer;
+use support::server::{LocalServer, new_ip};
 
 const ALIVE: u8 = 1;
 /// The servers never end a suspicion themselves, so a slow machine cannot cost a session. The
 /// clients' timeout still applies to a server that has not withdrawn.
 const PATIENT: &str = "-hcl=gossip_lan { suspicion_mult = 1000 }";
+
+/// As in a large pool, the leader does not probe the server that it suspects.
+const QUIET_GOSSIP: &str = r#"-hcl=gossip_lan { probe_interval = "1h" }"#;
 
 struct Cluster {
     servers: [LocalServer; 3],
@@ -55,7 +59,9 @@ impl Cluster {
 
     fn start(&mut self, number: usize) {
         let flags = self.flags.iter().map(String::as_str);
-        let flags: Vec<_> = flags.chain([SLOW_ELECTIONS, PATIENT]).collect();
+        let flags: Vec<_> = flags
+            .chain([SLOW_ELECTIONS, NO_DEAD_SERVER_CLEANUP, PATIENT])
+            .collect();
         start_with(
             &mut self.servers[number],
             &consul_binary(),
@@ -204,6 +210,40 @@ fn withdrawn_server_returns_after_the_leader_has_crashed() {
         });
     }
     cluster.clients[0].put("key", "x");
+}
+
+/// The server knows only a follower, and Consul chooses its address.
+#[test]
+#[ignore = "needs consul"]
+fn returning_server_ends_the_suspicion_without_having_the_leader_in_retry_join() {
+    let mut cluster = Cluster::form(&[QUIET_GOSSIP]);
+    for is_moved in [false, true] {
+        assert_eq!(cluster.stop(1).1, None);
+        let [leader, server, follower] = &mut cluster.servers;
+        if is_moved {
+            server.ip = new_ip();
+        }
+        std::fs::remove_file(server.data.join(SERF_SNAPSHOT_FILE)).unwrap();
+        let join = format!("-retry-join={}", follower.ip);
+        server.set("POD_IP", "");
+        start_with(
+            server,
+            &consul_binary(),
+            &[],
+            &[&join, SLOW_ELECTIONS, QUIET_GOSSIP],
+        );
+        leader.until("the refutation", || {
+            let entry = gossip_entry(leader, &server.name, &Encryption::default());
+            (entry.state == MemberState::Alive && entry.address()?.ip() == server.ip).then_some(())
+        });
+        // Gossip's periodic exchange can end the suspicion too, but often too late.
+        let join = format!("lan_addresses=[\"{}:8301\"]", leader.ip);
+        server.until("the join", || {
+            server.output_since_start().contains(&join).then_some(())
+        });
+        server.until_logged("Ready");
+        cluster.until_all_alive();
+    }
 }
 
 #[test]

@@ -11,6 +11,8 @@ use std::time::Duration;
 /// How often to try a check-and-set that conflicts with other updates.
 const MAX_CAS_ATTEMPTS: usize = 3;
 
+const AUTOPILOT_PATH: &str = "/v1/operator/autopilot/configuration";
+
 impl AgentClient {
     /// Returns the leader's Raft configuration. Requires `operator:read`.
     pub async fn raft_configuration(&self) -> Result<Vec<RaftServer>, Error> {
@@ -46,16 +48,23 @@ impl AgentClient {
             .map(drop)
     }
 
+    /// Returns autopilot's `CleanupDeadServers`. Requires `operator:read`.
+    pub async fn dead_server_cleanup(&self) -> Result<Option<bool>, Error> {
+        let configuration: Value = self.get(AUTOPILOT_PATH).await?;
+        Ok(configuration
+            .get("CleanupDeadServers")
+            .and_then(Value::as_bool))
+    }
+
     /// Sets autopilot's `CleanupDeadServers`, and returns whether that changed it. Requires
     /// `operator:write`.
     ///
     /// Consul only reads this setting from its config at bootstrap, so an existing cluster must be
     /// updated through the API.
     pub async fn set_dead_server_cleanup(&self, is_enabled: bool) -> Result<bool, Error> {
-        const PATH: &str = "/v1/operator/autopilot/configuration";
         for _ in 0..MAX_CAS_ATTEMPTS {
             // Send back the whole config, because Consul resets omitted fields to their defaults.
-            let mut configuration: Map<String, Value> = self.get(PATH).await?;
+            let mut configuration: Map<String, Value> = self.get(AUTOPILOT_PATH).await?;
             if configuration.insert("CleanupDeadServers".to_owned(), Value::Bool(is_enabled))
                 == Some(Value::Bool(is_enabled))
             {
@@ -67,7 +76,7 @@ impl AgentClient {
                 .and_then(Value::as_u64)
                 .unwrap_or_default();
             let body = Value::Object(configuration).to_string();
-            let path = format!("{PATH}?cas={modify_index}");
+            let path = format!("{AUTOPILOT_PATH}?cas={modify_index}");
             // Consul reports a conflict with the status 200 and the body `false`.
             let response = self.send(Method::PUT, &path, body, self.timeout()).await?;
             if response.trim_ascii() == b"true" {
@@ -75,7 +84,7 @@ impl AgentClient {
             }
         }
         Err(Error::Unexpected {
-            url: self.display_url(&self.base_url()?, PATH),
+            url: self.display_url(&self.base_url()?, AUTOPILOT_PATH),
             reason: format!("the check-and-set failed {MAX_CAS_ATTEMPTS} times"),
         })
     }

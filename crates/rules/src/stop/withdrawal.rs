@@ -10,8 +10,8 @@
 //!
 //! The clients drop the server immediately. The leader ignores that older news, so the sessions
 //! stay. No member confirms its suspicion, which therefore lasts memberlist's maximum, 24 s in a
-//! pool of up to ten. The returning agent refutes both. So does the running one, which is why the
-//! rounds are repeated after its exit.
+//! pool of up to ten. The returning agent refutes both, once it has joined the leader. So does the
+//! running one, which is why the rounds are repeated after its exit.
 //!
 //! A server withdraws only in a [planned restart](is_planned_restart), and if there is no
 //! [`Obstacle`].
@@ -39,6 +39,8 @@ use convene_consul::AgentSelf;
 use convene_consul::gossip::{GossipMember, MemberState};
 use std::net::SocketAddr;
 
+/// The withdrawal's name among the steps of the last restart, in the state file and the metrics.
+pub const STEP_NAME: &str = "withdrawal";
 /// How far a round raises the incarnation. The running agent raises it by one with each refutation,
 /// and must not overtake a round that is in progress.
 const INCARNATION_STEP: u32 = 5;
@@ -57,6 +59,9 @@ pub enum Obstacle {
     AgentUnknown,
     #[error("its agent has services, which would stay passing while it is down")]
     HasServices,
+    /// A new leader would list the server as failed, and so remove it immediately.
+    #[error("autopilot's cleanup_dead_servers is on, or convene lacks operator:read")]
+    CleanupMayBeOn,
     /// The agent that responded may not be the leader, which would then be told "left".
     #[error("the leader has another gossip port than this server")]
     OtherGossipPort,
@@ -81,6 +86,8 @@ pub struct WithdrawalFacts<'a> {
     /// The local agent's view, after any leadership transfer.
     pub cluster: &'a ClusterView,
     pub agent: Option<&'a AgentSelf>,
+    /// Autopilot's `cleanup_dead_servers`. `None` if unknown.
+    pub cleans_up_dead_servers: Option<bool>,
     pub is_pod_replaced: bool,
 }
 
@@ -102,11 +109,14 @@ pub fn decide(facts: &WithdrawalFacts<'_>) -> Result<Parties, Obstacle> {
     if agent.service_count().ok_or(Obstacle::AgentUnknown)? > 0 {
         return Err(Obstacle::HasServices);
     }
+    if facts.cleans_up_dead_servers != Some(false) {
+        return Err(Obstacle::CleanupMayBeOn);
+    }
     let member = agent.member.as_ref().ok_or(Obstacle::AgentUnknown)?;
     Ok(Parties {
         name: member.name.clone(),
         node_id: agent.config.node_id.clone(),
-        gossip_address: SocketAddr::new(member.ip().ok_or(Obstacle::AgentUnknown)?, member.port),
+        gossip_address: member.gossip_address().ok_or(Obstacle::AgentUnknown)?,
         leader_rpc_address,
     })
 }

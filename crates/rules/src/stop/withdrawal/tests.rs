@@ -66,11 +66,17 @@ fn only_a_safe_restart_under_convene_is_planned() {
     }
 }
 
-#[test]
-fn each_obstacle_prevents_the_attempt() {
-    type Change = fn(&mut ClusterView, &mut Value, &mut bool);
-    let outcome = |change: Change| {
-        let mut cluster = ClusterView {
+/// The owned form of [`WithdrawalFacts`].
+struct Facts {
+    cluster: ClusterView,
+    agent: Value,
+    cleanup: Option<bool>,
+    is_pod_replaced: bool,
+}
+
+fn decide_after(change: fn(&mut Facts)) -> Result<Parties, Obstacle> {
+    let mut facts = Facts {
+        cluster: ClusterView {
             own_addresses: [address(OWN, 8300)].into(),
             leader_status: LeaderStatus::Leader(address(LEADER, 8300)),
             peers: Some(
@@ -79,49 +85,56 @@ fn each_obstacle_prevents_the_attempt() {
                     .into(),
             ),
             ..ClusterView::default()
-        };
-        let mut agent = json!({
+        },
+        agent: json!({
             "Config": {"NodeName": "node-1", "NodeID": "id-1", "Server": true},
             "Member": {"Name": "node-1", "Addr": "10.0.0.1", "Port": 8301, "Status": 1},
             "Stats": {"agent": {"services": "0"}},
-        });
-        let mut is_pod_replaced = false;
-        change(&mut cluster, &mut agent, &mut is_pod_replaced);
-        let agent: Option<AgentSelf> = serde_json::from_value(agent).unwrap();
-        decide(&WithdrawalFacts {
-            cluster: &cluster,
-            agent: agent.as_ref(),
-            is_pod_replaced,
-        })
+        }),
+        cleanup: Some(false),
+        is_pod_replaced: false,
     };
-    assert_eq!(outcome(|_, _, _| {}), Ok(parties()));
-    let cases: [(Change, Obstacle); 8] = [
+    change(&mut facts);
+    let agent: Option<AgentSelf> = serde_json::from_value(facts.agent).unwrap();
+    decide(&WithdrawalFacts {
+        cluster: &facts.cluster,
+        agent: agent.as_ref(),
+        cleans_up_dead_servers: facts.cleanup,
+        is_pod_replaced: facts.is_pod_replaced,
+    })
+}
+
+#[test]
+fn each_obstacle_prevents_the_attempt() {
+    use Obstacle::*;
+    type Change = fn(&mut Facts);
+    assert_eq!(decide_after(|_| {}), Ok(parties()));
+    let cases: [(Change, Obstacle); 10] = [
         (
-            |it, _, _| it.non_voters = [address(FOLLOWER, 8300)].into(),
-            Obstacle::TooFewVoters,
+            |it| it.cluster.non_voters = [address(FOLLOWER, 8300)].into(),
+            TooFewVoters,
         ),
-        (|it, _, _| it.peers = None, Obstacle::TooFewVoters),
+        (|it| it.cluster.peers = None, TooFewVoters),
         (
-            |it, _, _| it.leader_status = LeaderStatus::NoLeader,
-            Obstacle::NoOtherLeader,
-        ),
-        (
-            |it, _, _| it.leader_status = LeaderStatus::Leader(address(OWN, 8300)),
-            Obstacle::NoOtherLeader,
+            |it| it.cluster.leader_status = LeaderStatus::NoLeader,
+            NoOtherLeader,
         ),
         (
-            |_, _, is_replaced| *is_replaced = true,
-            Obstacle::PodReplaced,
+            |it| it.cluster.own_addresses = [address(LEADER, 8300)].into(),
+            NoOtherLeader,
         ),
-        (|_, it, _| *it = Value::Null, Obstacle::AgentUnknown),
-        (|_, it, _| it["Stats"] = json!({}), Obstacle::AgentUnknown),
+        (|it| it.is_pod_replaced = true, PodReplaced),
+        (|it| it.agent = Value::Null, AgentUnknown),
+        (|it| it.agent["Stats"] = json!({}), AgentUnknown),
         (
-            |_, it, _| it["Stats"]["agent"]["services"] = json!("1"),
-            Obstacle::HasServices,
+            |it| it.agent["Stats"]["agent"]["services"] = json!("1"),
+            HasServices,
         ),
+        (|it| it.cleanup = Some(true), CleanupMayBeOn),
+        (|it| it.cleanup = None, CleanupMayBeOn),
     ];
     for (number, (change, obstacle)) in cases.into_iter().enumerate() {
-        assert_eq!(outcome(change), Err(obstacle), "case {number}");
+        assert_eq!(decide_after(change), Err(obstacle), "case {number}");
     }
 }
 
