@@ -8,6 +8,9 @@ use support::wait::{repeat_during, runtime};
 /// Longer than Consul's own timeouts, so that those show up as stalls.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How many of each client's failures are printed, so that their cause can be told.
+const PRINTED_FAILURES: usize = 3;
+
 /// What the client observed.
 #[derive(Clone, Copy, Default)]
 pub struct Requests {
@@ -41,29 +44,36 @@ pub fn send_during(
         .build()
         .unwrap();
     let (mut requests, mut last_success) = (Requests::default(), Instant::now());
-    let send = || {
+    let started = Instant::now();
+    let step = || {
         runtime.block_on(async {
             let next = Instant::now() + interval;
-            if succeeds(request(&client, requests.failed)).await {
+            if let Err(error) = send(request(&client, requests.failed)).await {
+                requests.failed += 1;
+                if requests.failed <= PRINTED_FAILURES {
+                    eprintln!("  after {:.2?}: {error}", started.elapsed());
+                }
+            } else {
                 requests.record_gap(last_success.elapsed());
                 last_success = Instant::now();
-            } else {
-                requests.failed += 1;
             }
             // Sleep in the runtime, so that the client notices when an idle connection is closed.
             tokio::time::sleep_until(next.into()).await;
         });
     };
-    repeat_during(Duration::ZERO, send, work);
+    repeat_during(Duration::ZERO, step, work);
     requests.record_gap(last_success.elapsed());
     requests
 }
 
-async fn succeeds(request: RequestBuilder) -> bool {
-    let Ok(response) = request.send().await else {
-        return false;
-    };
-    let status = response.status();
+async fn send(request: RequestBuilder) -> Result<(), String> {
+    let response = request.send().await.map_err(|error| error.to_string())?;
+    let (url, status) = (response.url().clone(), response.status());
     // The connection is only reused if the body was read.
-    response.bytes().await.is_ok() && status.is_success()
+    let body = response.text().await.map_err(|error| error.to_string())?;
+    if status.is_success() {
+        Ok(())
+    } else {
+        Err(format!("{url}: {status}: {body}"))
+    }
 }
