@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
-use tokio::task::spawn_blocking;
+use std::thread;
+use tokio::sync::oneshot;
 
 /// The gzip magic number.
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
@@ -54,7 +55,10 @@ struct Entries {
 /// snapshot with a wrong checksum.
 pub async fn content(file: &Path) -> io::Result<ArchiveContent> {
     let file = File::open(file)?;
-    spawn_blocking(move || read_content(file)).await?
+    // After Ctrl-C, the runtime would wait for `spawn_blocking` before the process could exit.
+    let (sender, receiver) = oneshot::channel();
+    thread::Builder::new().spawn(move || sender.send(read_content(file)))?;
+    receiver.await.map_err(io::Error::other)?
 }
 
 fn read_content(file: File) -> io::Result<ArchiveContent> {
@@ -160,6 +164,8 @@ fn require_end_marker(mut rest: impl Read) -> io::Result<()> {
 mod tests {
     use super::*;
     use flate2::{Compression, read::GzEncoder};
+    use futures_util::FutureExt;
+    use std::os::fd::AsRawFd;
 
     const META: &[u8] = br#"{"Index": 7}"#;
     /// A Raft log is mostly zeros, which look like the end of an archive.
@@ -236,6 +242,16 @@ mod tests {
             }
         }
         assert_eq!(content_of(&compressed(b"[{\"key\": \"a\"}]")), None);
+    }
+
+    #[test]
+    fn abandoned_check_does_not_delay_the_exit() {
+        // Reading this pipe blocks until the writer is dropped.
+        let (reader, _writer) = io::pipe().unwrap();
+        let file = format!("/dev/fd/{}", reader.as_raw_fd());
+        let runtime = tokio::runtime::Builder::new_current_thread().build();
+        let abandon = async { content(Path::new(&file)).now_or_never() };
+        assert!(runtime.unwrap().block_on(abandon).is_none());
     }
 
     #[test]
