@@ -11,7 +11,8 @@ pub fn token_advice(view: &View) -> String {
     }
 }
 
-/// Returns the command that exports the management token from the Secret of a known chart.
+/// Returns the command that exports the management token from the Secret of a known chart. It
+/// clears `CONSUL_HTTP_TOKEN_FILE`, which would take precedence.
 pub fn export_token_command(view: &View) -> Option<String> {
     let secret = match view.name.strip_suffix("-server") {
         Some(prefix) if view.objects.is_hashicorps_chart() => {
@@ -22,7 +23,7 @@ pub fn export_token_command(view: &View) -> Option<String> {
     };
     let get = ["get", "secret", &secret, "-o", "jsonpath={.data.token}"];
     Some(format!(
-        "export CONSUL_HTTP_TOKEN=$({} | base64 -d)",
+        "export CONSUL_HTTP_TOKEN_FILE= CONSUL_HTTP_TOKEN=$({} | base64 -d)",
         view.kubectl.command_line(&get)
     ))
 }
