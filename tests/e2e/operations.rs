@@ -55,7 +55,7 @@ fn every_command_of_the_runbook_works_and_keeps_the_cluster() {
             rotate_ca_with_a_repeated_step(&servers);
         } else if situation == snapshot::HEADING {
             snapshot::save_and_restore(&servers, &state, Acls::On);
-            for text in ["kubectl exec -i", "deregister"] {
+            for text in ["save -stale", "cat - backup.snap", "deregister"] {
                 servers.run_block(page, situation, text, &[]);
             }
         } else {

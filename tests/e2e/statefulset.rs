@@ -72,13 +72,12 @@ fn forms_a_cluster_and_uses_the_token(flags: &str) {
     // Consul cannot take a snapshot while the last log entry is a configuration change.
     servers.request_any(Method::PUT, "/v1/kv/a", "x");
     let variables = [management[1], ("POD", "consul-0")];
-    servers.run_block(
-        "backups.md",
-        snapshot::HEADING,
-        "kubectl exec -i",
-        &variables,
-    );
-    servers.sh("consul snapshot inspect backup.snap");
+    let run = |text| servers.run_block("backups.md", snapshot::HEADING, text, &variables);
+    run("save -stale");
+    servers.request_any(Method::PUT, "/v1/kv/a-later", "x");
+    run("cat - backup.snap");
+    let keys = servers.request_any(Method::GET, "/v1/kv/a?keys&consistent", "");
+    assert_eq!(keys, serde_json::json!(["a"]));
 }
 
 #[test]

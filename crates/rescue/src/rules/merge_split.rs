@@ -226,7 +226,8 @@ pub fn require_restartable(server: &Server) -> Result<(), Blocker> {
                 "the data of {} would not survive a restart of its container",
                 server.name
             ),
-            "Save it with `consul snapshot save -stale`, and then give the StatefulSet a volume.",
+            "Save a snapshot of that server, and then give the StatefulSet a volume: \
+             docs/backups.md#without-the-convene-cli",
         ),
     })
 }
