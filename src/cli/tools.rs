@@ -19,6 +19,7 @@ Exit codes:
 const SAVE_EXIT_CODES: &str = "\
 Exit codes:
   0   the snapshot is saved
+  64  the path is not a regular file, or no StatefulSet was found
   69  the servers or the Kubernetes API are unavailable
   73  the file could not be written
   75  the download was incomplete or interrupted
@@ -29,8 +30,9 @@ const RESTORE_EXIT_CODES: &str = "\
 Exit codes:
   0   the snapshot is restored
   1   --yes is missing, so nothing was changed
+  64  the file cannot be read, or no StatefulSet was found
   69  the servers or the Kubernetes API are unavailable
-  75  the upload was interrupted, so nothing was changed
+  75  the upload was interrupted, so nothing was restored
   78  the restore was refused, or its result is unknown";
 
 #[derive(Debug, Args)]
@@ -208,7 +210,7 @@ pub struct RescueArgs {
 pub enum SnapshotCommand {
     /// Save a verified snapshot to a file
     ///
-    /// Without a leader, saves the server with the newest data, and warns.
+    /// If the leader provides none, tries the other servers, newest data first, and warns.
     #[command(after_long_help = SAVE_EXIT_CODES)]
     Save {
         /// The file to write, with mode 0600

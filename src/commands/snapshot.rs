@@ -20,13 +20,13 @@ async fn run(command: &SnapshotCommand) -> Result<ExitCode, Failure> {
         SnapshotCommand::Save { file, cluster } => {
             // The rename would replace a symlink itself, even `/dev/stdout`.
             require_regular_file(file, file.symlink_metadata())?;
-            save(collector(cluster).await?, file).await?;
+            save(collector(cluster).await?.without_key_counts(), file).await?;
         }
         SnapshotCommand::Restore { file, cluster, yes } => {
             // The file is read twice, which a pipe does not allow.
             require_regular_file(file, file.metadata())?;
             let file = verify(file).await?;
-            let collector = collector(cluster).await?;
+            let collector = collector(cluster).await?.without_key_counts();
             if !yes {
                 preview_restore(collector, &file).await?;
                 return Ok(Code::Negative.into());

@@ -80,7 +80,7 @@ fn recover_works_on_servers_without_convene() {
 }
 
 /// Creates a token with these rules, and returns its SecretID.
-fn create_token(server: &LocalServer, rules: &str) -> String {
+pub fn create_token(server: &LocalServer, rules: &str) -> String {
     let put = |path, body: Value| {
         server
             .agent()

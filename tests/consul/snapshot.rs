@@ -1,5 +1,6 @@
 //! Tests `convene snapshot` with real agents, behind a mock Kubernetes API.
 
+use super::doctor::create_token;
 use crate::cli::rescue::{MockCluster, outcome};
 use std::fs;
 use std::iter::repeat_with;
@@ -86,6 +87,27 @@ fn restore_bootstraps_the_acls_of_a_new_cluster() {
     assert_eq!(new.agent().keys("large/").len(), 20);
     restore.env("CONSUL_HTTP_TOKEN", TOKEN.replace('5', "6"));
     assert_eq!(outcome(&mut restore), "78 SnapshotDenied");
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn restore_needs_acl_write_and_no_other_permission() {
+    let token = format!(r#"-hcl=acl {{ tokens {{ initial_management = "{TOKEN}" }} }}"#);
+    let (mut server, cluster) = single_server(&[ACLS, &token]);
+    server.token = TOKEN;
+    let allowed = create_token(&server, r#"acl = "write""#);
+    let denied = create_token(
+        &server,
+        r#"acl = "read", key_prefix "" { policy = "write" }"#,
+    );
+    let run = |arguments: &[&str], token: &str| {
+        outcome(cluster.snapshot(arguments).env("CONSUL_HTTP_TOKEN", token))
+    };
+    assert_eq!(run(&SAVE, &allowed), "0");
+    server.put("later", "x");
+    assert_eq!(run(&RESTORE[..2], &denied), "78 SnapshotDenied");
+    assert_eq!(run(&RESTORE, &allowed), "0");
+    assert!(!server.agent().has("later"));
 }
 
 #[test]

@@ -149,13 +149,11 @@ impl Collector {
         Ok(view)
     }
 
-    /// Like [`Self::collect`], without listing all KV entries, which takes time and memory in
+    /// Omits the KV counts from all views, because listing the entries takes time and memory in
     /// proportion to the data.
-    pub async fn collect_without_key_counts(&mut self) -> Result<View, Failure> {
+    pub fn without_key_counts(mut self) -> Self {
         self.inspector.counts_keys = false;
-        let view = self.collect().await;
-        self.inspector.counts_keys = true;
-        view
+        self
     }
 
     /// Like [`Self::collect`], plus the objects that only `doctor` examines. This can be expensive

@@ -516,17 +516,17 @@ reasons! {
     CommandNotStarted => Unavailable,
 
     // Reasons of `convene snapshot`.
-    /// `convene snapshot save` found no leader or several, and saved one server's own data, which
-    /// may lack recent writes. To do: Save another snapshot once the cluster is repaired.
+    /// `convene snapshot save` got no snapshot from a leader, and saved one server's own data,
+    /// which may lack recent writes. To do: Save another snapshot once the cluster is repaired.
     SnapshotStale => Success,
-    /// No server is reachable, or Consul could not take a snapshot. To do: Follow the instructions
-    /// in the message.
+    /// No server is reachable, Consul could not take a snapshot, or the test write before a restore
+    /// failed. To do: Follow the instructions in the message.
     SnapshotFailed => Unavailable,
     /// The snapshot could not be written on your machine. An earlier file is unchanged. To do: Free
     /// up space, or choose another directory.
     SnapshotNotWritten => CannotWrite,
-    /// The transfer of a snapshot broke off, or you pressed Ctrl-C. An earlier file and Consul's
-    /// data are unchanged. To do: Run the command again.
+    /// The transfer of a snapshot broke off, or you pressed Ctrl-C. An earlier file is unchanged,
+    /// and nothing was restored. To do: Run the command again.
     SnapshotInterrupted => TryAgain,
     /// Consul's ACLs denied saving or restoring a snapshot. To do: Set `CONSUL_HTTP_TOKEN` or
     /// `CONSUL_HTTP_TOKEN_FILE` to a management token.

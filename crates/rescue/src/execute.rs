@@ -72,15 +72,6 @@ impl From<consul::Error> for ActionError {
     }
 }
 
-impl From<DownloadError> for ActionError {
-    fn from(error: DownloadError) -> Self {
-        match error {
-            DownloadError::Consul(error) => error.into(),
-            other => io::Error::other(other).into(),
-        }
-    }
-}
-
 pub async fn execute(command: &StepCommand, collector: &mut Collector) -> Result<(), ActionError> {
     match command {
         StepCommand::Save(archives) => save_all(archives).await?,
@@ -115,7 +106,14 @@ pub async fn execute(command: &StepCommand, collector: &mut Collector) -> Result
             file,
         } => {
             create_directory_of(file)?;
-            download_snapshot(&api(collector, server)?, *consistency, file).await?;
+            download_snapshot(&api(collector, server)?, *consistency, file)
+                .await
+                .map_err(|error| match error {
+                    DownloadError::Consul(error) => ActionError::from(error),
+                    _ => {
+                        io::Error::other(format!("cannot save {}: {error}", file.display())).into()
+                    }
+                })?;
         }
         StepCommand::Restore { server, file } => {
             Upload::open(file)?

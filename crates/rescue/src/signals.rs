@@ -13,13 +13,21 @@ pub struct InterruptSignals {
 impl InterruptSignals {
     /// Installs the handlers. From then on, these signals no longer terminate the process.
     pub fn catch() -> Self {
-        let kinds = [
+        Self::of(&[
             SignalKind::interrupt(),
             SignalKind::terminate(),
             SignalKind::hangup(),
-        ];
+        ])
+    }
+
+    /// Like [`Self::catch`], but a command under `nohup` keeps ignoring SIGHUP.
+    pub fn catch_except_hangup() -> Self {
+        Self::of(&[SignalKind::interrupt(), SignalKind::terminate()])
+    }
+
+    fn of(kinds: &[SignalKind]) -> Self {
         Self {
-            streams: kinds.into_iter().flat_map(signal).collect(),
+            streams: kinds.iter().copied().flat_map(signal).collect(),
             was_received: false,
         }
     }

@@ -13,15 +13,17 @@ use super::signals::InterruptSignals;
 use super::token::export_token_command;
 use convene_consul::{self as consul, AgentClient};
 use convene_doctor::checks::convene_command;
-use convene_doctor::cluster::View;
+use convene_doctor::cluster::{View, WriteAvailability};
 use convene_doctor::collect::Collector;
 use convene_report::{Failure, Reason};
+
+const WITHOUT_CLI: &str = "docs/backups.md#without-the-convene-cli";
 
 /// Runs a command, and drops it on Ctrl-C, which deletes a partial download.
 pub async fn until_interrupted<T>(
     command: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
-    let mut signals = InterruptSignals::catch();
+    let mut signals = InterruptSignals::catch_except_hangup();
     tokio::select! {
         // A restore that has started its upload reports the signal itself.
         biased;
@@ -33,24 +35,32 @@ pub async fn until_interrupted<T>(
     }
 }
 
-/// Returns the name and the API of the leader, or else of the server with the newest data.
-fn most_current_api<'a>(
-    collector: &Collector,
-    view: &'a View,
-) -> Result<(&'a str, AgentClient), Failure> {
-    let Some((server, _)) = view.most_current_server() else {
+fn no_server_responds(view: &View) -> Failure {
+    let message = format!(
+        "no server of {} that has data responds. To find out why, run `{}`. If Consul works, see \
+         {WITHOUT_CLI}",
+        view.stateful_set_ref(),
+        convene_command(view, "doctor")
+    );
+    Failure::new(Reason::SnapshotFailed, message)
+}
+
+fn api(collector: &Collector, server: &str) -> Result<AgentClient, Failure> {
+    execute::api(collector, server).map_err(|error| {
         let message = format!(
-            "no server of {} that has data responds. To find out why, run `{}`",
-            view.stateful_set_ref(),
-            convene_command(view, "doctor")
+            "{error}. That API must listen on a TCP port, and you may need the permission to \
+             port-forward. To use `kubectl exec` instead, see {WITHOUT_CLI}"
         );
-        return Err(Failure::new(Reason::SnapshotFailed, message));
-    };
-    let api = execute::api(collector, &server.name).map_err(|error| {
-        let message = format!("{error}. You need the permission to port-forward to its Pod");
         Failure::new(Reason::SnapshotFailed, message)
-    })?;
-    Ok((&server.name, api))
+    })
+}
+
+/// Describes the failed test write that left it unknown whether the cluster has a leader.
+fn failed_test_write(view: &View) -> Option<String> {
+    let error = view
+        .most_current_servers()
+        .find_map(|(_, agent)| agent.write_error.as_ref())?;
+    (view.writes() == WriteAvailability::Unknown).then(|| format!("a test write failed: {error}"))
 }
 
 /// Explains a request that Consul rejects until the operator changes the token or the Pod.

@@ -5,6 +5,7 @@ use super::progress::{self, with_status};
 use super::text::{RESTORE_HINT, SLOW_RESTORE_HINT};
 use convene_consul::http::Consistency;
 use convene_consul::{self as consul, AgentClient};
+use convene_report::error_chain;
 use convene_report::terminal::{StatusLine, print, wrapped};
 use reqwest::Response;
 use std::fs::File;
@@ -27,9 +28,10 @@ const SLOW_RESTORE: Duration = Duration::from_secs(60);
 pub enum DownloadError {
     #[error(transparent)]
     Consul(#[from] consul::Error),
-    #[error("the download of the snapshot is incomplete or damaged")]
-    Incomplete,
-    /// The local file cannot be written.
+    /// The download is not a valid snapshot, for the given cause.
+    #[error("the download {0}")]
+    Incomplete(String),
+    /// The local file cannot be written or read back.
     #[error(transparent)]
     File(#[from] io::Error),
 }
@@ -49,7 +51,10 @@ pub async fn download_snapshot(
     file: &Path,
 ) -> Result<Snapshot, DownloadError> {
     let partial_file = tempfile::Builder::new()
-        .prefix(".convene-")
+        .prefix(&format!(
+            "{}.",
+            file.file_name().unwrap_or_default().display()
+        ))
         .suffix(".incomplete")
         .tempfile_in(directory_of(file))?;
     let response = {
@@ -58,22 +63,29 @@ pub async fn download_snapshot(
     };
     let output = partial_file.as_file();
     let status = || progress::line(offset(output).unwrap_or(0), None);
-    with_status(status, receive(response, output)).await?;
+    let cause = with_status(status, receive(response, output)).await?;
     let _status = StatusLine::show("Verifying the snapshot");
-    let Ok(ArchiveContent::Snapshot(snapshot)) = content(partial_file.path()).await else {
-        return Err(DownloadError::Incomplete);
+    let snapshot = match content(partial_file.path()).await {
+        Ok(ArchiveContent::Snapshot(snapshot)) => snapshot,
+        Err(error) if error.raw_os_error().is_some() => return Err(error.into()),
+        _ => return Err(DownloadError::Incomplete(cause)),
     };
     persist(partial_file.into_temp_path(), file)?;
     Ok(snapshot)
 }
 
-/// Writes the body to `file` until it ends, breaks off or stalls. Only the checksums can tell
-/// whether it is complete, because Consul reports a late error with the status 200.
-async fn receive(mut response: Response, mut file: &File) -> io::Result<()> {
-    while let Ok(Ok(Some(chunk))) = timeout(STALL_TIMEOUT, response.chunk()).await {
-        file.write_all(&chunk)?;
+/// Writes the body to `file` until it ends, breaks off or stalls, and returns the cause to report
+/// if the file is invalid. Only the checksums can tell whether it is complete, because Consul
+/// reports a late error with the status 200.
+async fn receive(mut response: Response, mut file: &File) -> io::Result<String> {
+    loop {
+        match timeout(STALL_TIMEOUT, response.chunk()).await {
+            Ok(Ok(Some(chunk))) => file.write_all(&chunk)?,
+            Ok(Ok(None)) => return Ok("is truncated or damaged".to_owned()),
+            Ok(Err(error)) => return Ok(format!("broke off: {}", error_chain(&error))),
+            Err(_) => return Ok(format!("stalled for {} s", STALL_TIMEOUT.as_secs())),
+        }
     }
-    Ok(())
 }
 
 /// Gives a download its final name, and flushes it to disk, because a later step may destroy the

@@ -8,6 +8,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
+use std::process::Command;
 use std::sync::{Arc, Mutex};
 use support::deadline::BoundedOutput;
 use support::http::{MockRequest, accept, serve_bytes};
@@ -34,7 +35,7 @@ fn one_server(
     let (file, received) = (cluster.path("backup.snap"), Arc::clone(&requests));
     serve_bytes(SocketAddr::new(ip, 8500), move |request| {
         let mut received = received.lock().unwrap();
-        if is_snapshot(request) || request.method != "GET" {
+        if is_snapshot(request) || request.method == "DELETE" {
             received.push(request.clone());
         }
         if is_snapshot(request) {
@@ -47,6 +48,33 @@ fn one_server(
     (cluster, requests)
 }
 
+/// Returns three servers, of which the first leads. `respond` gets a server's ordinal and each
+/// request, and can replace the response of a healthy server. The file `snapshots` records the
+/// ordinal and the query of each snapshot request.
+fn three_servers(respond: fn(usize, &MockRequest) -> Option<Response>) -> MockCluster {
+    let ips = [new_ip(), new_ip(), new_ip()];
+    let cluster = MockCluster::of_agents(&ips);
+    cluster.create_snapshot(100);
+    for (ordinal, ip) in ips.into_iter().enumerate() {
+        let (file, record) = (cluster.path("backup.snap"), cluster.path("snapshots"));
+        serve_bytes(SocketAddr::new(ip, 8500), move |request| {
+            let (status, body) = agent(request, ips, true, true);
+            let mut healthy = (status, body.to_string().into());
+            if is_snapshot(request) {
+                let earlier = fs::read_to_string(&record).unwrap_or_default();
+                fs::write(&record, format!("{earlier}{ordinal}?{} ", request.query)).unwrap();
+                healthy = (200, fs::read(&file).unwrap());
+            }
+            Some(respond(ordinal, request).unwrap_or(healthy))
+        });
+    }
+    cluster
+}
+
+fn stderr(command: &mut Command) -> String {
+    String::from_utf8(command.bounded_output().unwrap().stderr).unwrap()
+}
+
 fn is_snapshot(request: &MockRequest) -> bool {
     request.path == "/v1/snapshot"
 }
@@ -56,9 +84,9 @@ fn methods(requests: &Requests) -> Vec<String> {
     requests.iter().map(|it| it.method.clone()).collect()
 }
 
-/// Returns one healthy server that stalls in the middle of a snapshot's transfer, and then creates
-/// the file `stalled`.
-fn stalling_server() -> MockCluster {
+/// Returns one healthy server that passes the connection and the first bytes of each snapshot
+/// request to `handle`, with the path of the file `stalled`.
+fn raw_server(handle: fn(TcpStream, &[u8], &Path)) -> MockCluster {
     let (ip, backend) = (new_ip(), SocketAddr::new(new_ip(), 8500));
     serve_bytes(backend, move |request| {
         let (status, body) = agent(request, [ip; 3], true, true);
@@ -70,17 +98,25 @@ fn stalling_server() -> MockCluster {
         let mut head = [0; 4096];
         let length = client.read(&mut head).unwrap_or(0);
         if head[3..].starts_with(b" /v1/snapshot") {
-            if head.starts_with(b"GET") {
-                let _ = client.write_all(b"HTTP/1.1 200 OK\r\n\r\npartial");
-            }
-            fs::write(&stalled, "").unwrap();
-            return std::thread::sleep(support::wait::DEADLINE);
+            return handle(client, &head, &stalled);
         }
         let mut backend = TcpStream::connect(backend).unwrap();
         let _ = backend.write_all(&head[..length]);
         let _ = std::io::copy(&mut backend, &mut client);
     });
     cluster
+}
+
+/// Returns one healthy server that stalls in the middle of a snapshot's transfer, and then creates
+/// the file `stalled`.
+fn stalling_server() -> MockCluster {
+    raw_server(|mut client, head, stalled| {
+        if head.starts_with(b"GET") {
+            let _ = client.write_all(b"HTTP/1.1 200 OK\r\n\r\npartial");
+        }
+        fs::write(stalled, "").unwrap();
+        std::thread::sleep(support::wait::DEADLINE);
+    })
 }
 
 /// Runs a command until `file` exists, presses Ctrl-C, and returns the exit code and the reason.
@@ -141,6 +177,101 @@ fn save_retries_after_another_test_write() {
         &cluster.path("saved.snap"),
         &cluster.path("backup.snap")
     ));
+}
+
+#[test]
+fn save_tries_the_other_servers_unless_it_is_denied() {
+    type Respond = fn(usize, &MockRequest) -> Option<Response>;
+    fn fail(condition: bool, status: u16, body: &str) -> Option<Response> {
+        condition.then(|| (status, body.into()))
+    }
+    #[rustfmt::skip]
+    let cases: [(Respond, _, _); 6] = [
+        (|_, _| None, "0", "0? "),
+        (|n, it| fail(is_snapshot(it) && n == 0, 500, "open /tmp/snapshot1"), "0 SnapshotStale", "0? 2?stale "),
+        (|n, it| fail(is_snapshot(it) && n != 1, 200, "truncated"), "0 SnapshotStale", "0? 2?stale 1?stale "),
+        (|n, _| fail(n == 0, 500, "unreachable"), "0 SnapshotStale", "2?stale "),
+        (|_, it| fail(is_snapshot(it), 500, "open /tmp/snapshot1"), "78 SnapshotTempDirUnusable", "0? 2?stale 1?stale "),
+        (|_, it| fail(is_snapshot(it), 403, "Permission denied"), "78 SnapshotDenied", "0? "),
+    ];
+    for (respond, expected, requests) in cases {
+        let cluster = three_servers(respond);
+        assert_eq!(outcome(&mut cluster.snapshot(&SAVE)), expected);
+        assert_eq!(cluster.read("snapshots"), requests);
+    }
+}
+
+#[test]
+fn failed_test_write_is_not_reported_as_a_missing_leader() {
+    let cluster = three_servers(|_, it| (it.method == "DELETE").then(|| (500, "slow disk".into())));
+    let mut restore = cluster.snapshot(&RESTORE);
+    assert_eq!(outcome(&mut restore), "69 SnapshotFailed");
+    assert_eq!(cluster.read("snapshots"), "");
+    assert!(stderr(&mut restore).contains("slow disk"));
+    let mut save = cluster.snapshot(&SAVE);
+    assert_eq!(outcome(&mut save), "0 SnapshotStale");
+    assert!(stderr(&mut save).contains("slow disk"));
+}
+
+#[test]
+fn unreachable_api_points_to_the_commands_without_the_cli() {
+    let cluster = three_servers(|_, _| Some((500, Vec::new())));
+    let error = stderr(&mut cluster.snapshot(&SAVE));
+    assert!(error.contains("#without-the-convene-cli"), "{error}");
+}
+
+#[test]
+fn restore_under_nohup_survives_a_hangup() {
+    let cluster = MockCluster::healthy();
+    cluster.create_snapshot(100);
+    let (mut nohup, mut restore) = (cluster.program("nohup"), LocalServer::new("snapshot"));
+    nohup.args([env!("CARGO_BIN_EXE_convene"), "snapshot"]);
+    nohup.args(RESTORE);
+    restore.spawn(nohup);
+    restore.until("the upload", || {
+        cluster.path("restoring").exists().then_some(())
+    });
+    restore.signal(Signal::SIGHUP);
+    cluster.touch("restored");
+    assert_eq!(restore.wait_for_exit(), 0);
+}
+
+#[test]
+fn partial_file_is_named_after_its_target() {
+    let (cluster, mut save) = (stalling_server(), LocalServer::new("snapshot"));
+    save.spawn(cluster.snapshot(&SAVE));
+    save.until("the download", || {
+        cluster.path("stalled").exists().then_some(())
+    });
+    let mut files = fs::read_dir(cluster.path("")).unwrap().flatten();
+    assert!(files.any(|it| it.file_name().to_string_lossy().starts_with("saved.snap.")));
+    assert_eq!(save.stop(), 75);
+}
+
+#[test]
+fn broken_transfer_names_its_cause() {
+    let cluster = raw_server(|mut client, _, _| {
+        let _ = client.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 99\r\n\r\npartial");
+    });
+    let error = stderr(&mut cluster.snapshot(&SAVE));
+    assert!(error.contains("broke off"), "{error}");
+
+    let cluster = raw_server(|_, _, _| {});
+    cluster.create_snapshot(LARGE);
+    let error = stderr(&mut cluster.snapshot(&RESTORE));
+    assert!(
+        error.contains("SnapshotInterrupted") && error.contains(" /tmp "),
+        "{error}"
+    );
+}
+
+#[test]
+fn rescue_names_the_snapshot_that_it_cannot_save() {
+    let cluster = three_servers(|_, it| is_snapshot(it).then(|| (200, "truncated".into())));
+    cluster.touch("pasted");
+    let mut rescue = cluster.convene(&["rescue", "--yes", "--restore=backup.snap"]);
+    let output = format!("{:?}", rescue.bounded_output().unwrap());
+    assert!(output.contains(".snap: the download "), "{output}");
 }
 
 #[test]
@@ -256,8 +387,11 @@ fn denial_names_the_secret_of_the_chart() {
     cluster.kubernetes.apply("pods/shop-server-0", pod);
     // The fake `kubectl` then finds no Pod name among its arguments.
     let mut save = cluster.snapshot(&["save", "saved.snap", "shop-server"]);
-    let output = save.env("pod", "consul-0").bounded_output().unwrap();
-    let stderr = String::from_utf8(output.stderr).unwrap();
+    let stderr = stderr(save.env("pod", "consul-0"));
+    assert!(
+        stderr.contains("export CONSUL_HTTP_TOKEN_FILE= "),
+        "{stderr}"
+    );
     assert!(
         stderr.contains(" get secret shop-bootstrap-acl-token "),
         "{stderr}"

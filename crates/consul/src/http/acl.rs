@@ -87,6 +87,16 @@ impl AgentClient {
             .map(drop)
     }
 
+    /// Whether the client's token has `acl = "write"`, which saving and restoring a snapshot
+    /// require. Fails if ACLs are disabled.
+    pub async fn may_write_acls(&self) -> Result<bool, Error> {
+        let path = "/v1/internal/acl/authorize";
+        let body = json!([{"Resource": "acl", "Access": "write"}]).to_string();
+        let response = self.send(Method::POST, path, body, TIMEOUT).await?;
+        let decisions: Value = parse(&format!("{}{path}", self.endpoint), &response)?;
+        Ok(decisions.pointer("/0/Allow") != Some(&Value::Bool(false)))
+    }
+
     /// Looks up `token`, and returns `None` if it does not exist.
     pub async fn read_token(&self, token: &Secret) -> Result<Option<AclToken>, Error> {
         match self

@@ -146,21 +146,26 @@ impl View {
         leader.is_some_and(|agent| agent.needs_acl_bootstrap)
     }
 
-    /// Returns the most up-to-date server: the leader, else one that reports a leader, else the one
-    /// with the newest log.
-    pub fn most_current_server(&self) -> Option<(&Server, &AgentState)> {
+    /// Returns the servers that have data and responded, from the most to the least up to date: the
+    /// leader, then those that report a leader, then the others, each by the newest log.
+    pub fn most_current_servers(&self) -> impl Iterator<Item = (&Server, &AgentState)> {
         let leader = self.leader().map(|leader| &leader.name);
-        self.agents()
-            .filter(|(_, agent)| agent.has_data())
-            .max_by_key(|(server, agent)| {
-                let is_leader = leader == Some(&server.name);
-                (
-                    is_leader,
-                    server.reports_leader(),
-                    agent.last_log,
-                    agent.peers.len(),
-                )
-            })
+        let mut servers = Vec::from_iter(self.agents().filter(|(_, agent)| agent.has_data()));
+        servers.sort_by_key(|(server, agent)| {
+            let is_leader = leader == Some(&server.name);
+            (
+                is_leader,
+                server.reports_leader(),
+                agent.last_log,
+                agent.peers.len(),
+            )
+        });
+        servers.into_iter().rev()
+    }
+
+    /// Returns the first of [`Self::most_current_servers`].
+    pub fn most_current_server(&self) -> Option<(&Server, &AgentState)> {
+        self.most_current_servers().next()
     }
 
     /// Returns the voters according to the most up-to-date server.

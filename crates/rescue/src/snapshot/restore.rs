@@ -1,6 +1,6 @@
 //! Replaces the data of a cluster that has a leader with a snapshot.
 
-use super::{denial, describe, most_current_api, rejection};
+use super::{WITHOUT_CLI, api, denial, describe, failed_test_write, no_server_responds, rejection};
 use crate::archive::Snapshot;
 use crate::signals::InterruptSignals;
 use crate::transfer::{Upload, check_snapshot};
@@ -50,9 +50,9 @@ pub async fn preview_restore(
     mut collector: Collector,
     file: &VerifiedFile<'_>,
 ) -> Result<(), Failure> {
-    let view = collector.collect_without_key_counts().await?;
+    let view = collector.collect().await?;
     print(show::status_with_header(&view));
-    let destination = destination(&collector, &view, file.path)?;
+    let destination = destination(&collector, &view, file.path).await?;
     let counts = DataCounts::query(&destination.api).await;
     print(fitted(&format!(
         "\nRestoring {} ({}) would replace all data in this cluster{}.",
@@ -73,12 +73,12 @@ pub async fn preview_restore(
 /// Restores the snapshot, and prints the next steps. Never retries, because a snapshot that has
 /// killed one leader would kill the next one too.
 pub async fn restore(mut collector: Collector, file: &VerifiedFile<'_>) -> Result<(), Failure> {
-    let view = collector.collect_without_key_counts().await?;
+    let view = collector.collect().await?;
     let Destination {
         server,
         api,
         bootstrap_token,
-    } = destination(&collector, &view, file.path)?;
+    } = destination(&collector, &view, file.path).await?;
     if let Some(token) = bootstrap_token {
         api.bootstrap_acls_with(token).await.map_err(|error| {
             let message = format!(
@@ -89,13 +89,16 @@ pub async fn restore(mut collector: Collector, file: &VerifiedFile<'_>) -> Resul
         })?;
         print("Bootstrapped the cluster's ACLs with your token.");
     }
-    let mut signals = InterruptSignals::catch();
+    let mut signals = InterruptSignals::catch_except_hangup();
     tokio::select! {
         result = file.upload.restore(&api) => result.map_err(|error| {
+            // Consul's response can get lost when it closes the connection during the upload.
+            let hint = ". If this repeats, check that Consul has a writable /tmp with room for the \
+                        uncompressed data";
             rejection(&view, server, &error)
-                .unwrap_or_else(|| unfinished(&file.upload, &format!("failed: {error}")))
+                .unwrap_or_else(|| unfinished(&file.upload, &format!("failed: {error}"), hint))
         })?,
-        () = signals.next() => return Err(unfinished(&file.upload, "was interrupted")),
+        () = signals.next() => return Err(unfinished(&file.upload, "was interrupted", "")),
     }
     print(fitted(&format!(
         "Restored {} ({}) into {} in namespace {}.",
@@ -110,11 +113,19 @@ pub async fn restore(mut collector: Collector, file: &VerifiedFile<'_>) -> Resul
 
 /// Chooses the server, and fails if the cluster has no leader or denies the token. A denial that
 /// interrupts the upload could look like a broken connection.
-fn destination<'a>(
+async fn destination<'a>(
     collector: &'a Collector,
     view: &'a View,
     file: &Path,
 ) -> Result<Destination<'a>, Failure> {
+    if let Some(why) = failed_test_write(view) {
+        let message = format!(
+            "nothing was restored, because {why}. To find out why, run `{}`. To restore anyway, \
+             see {WITHOUT_CLI}",
+            convene_command(view, "doctor")
+        );
+        return Err(Failure::new(Reason::SnapshotFailed, message));
+    }
     if !view.accepts_writes() {
         let message = format!(
             "a restore needs exactly one leader, and {} has none or several. To plan a repair \
@@ -125,25 +136,39 @@ fn destination<'a>(
         );
         return Err(Failure::new(Reason::RestoreNeedsLeader, message));
     }
-    let (server, api) = most_current_api(collector, view)?;
+    let (server, _) = view
+        .most_current_server()
+        .ok_or_else(|| no_server_responds(view))?;
+    let api = api(collector, &server.name)?;
     let bootstrap_token = collector.token().filter(|_| view.needs_acl_bootstrap());
-    if let Some((_, agent)) = view.most_current_server()
-        && agent.is_write_denied
-        && bootstrap_token.is_none()
+    if bootstrap_token.is_none()
+        && let Some(why) = why_denied(&api).await
     {
-        return Err(denial(
-            view,
-            agent.write_error.as_deref().unwrap_or_default(),
-        ));
+        // Without a token, Consul does not reveal whether its ACLs have been bootstrapped.
+        let message = format!(
+            "{}. If the servers are new and have no management token yet, use one that the \
+             snapshot contains",
+            denial(view, &why)
+        );
+        return Err(Failure::new(Reason::SnapshotDenied, message));
     }
     Ok(Destination {
-        server,
+        server: &server.name,
         api,
         bootstrap_token,
     })
 }
 
-fn unfinished(upload: &Upload, outcome: &str) -> Failure {
+/// Returns why ACLs would deny a restore. If the check is inconclusive, the restore itself decides.
+async fn why_denied(api: &AgentClient) -> Option<String> {
+    match api.may_write_acls().await {
+        Ok(false) => Some(r#"a restore needs a token with `acl = "write"`"#.to_owned()),
+        Err(error) if error.is_unknown_token() => Some(error.to_string()),
+        Ok(true) | Err(_) => None,
+    }
+}
+
+fn unfinished(upload: &Upload, outcome: &str, hint: &str) -> Failure {
     if upload.may_have_arrived() {
         let message = format!(
             "the restore {outcome}. Consul may have replaced its data all the same: see \
@@ -151,7 +176,7 @@ fn unfinished(upload: &Upload, outcome: &str) -> Failure {
         );
         return Failure::new(Reason::RestoreUnconfirmed, message);
     }
-    let message = format!("the upload {outcome}. Consul's data is unchanged");
+    let message = format!("the upload {outcome}. Nothing was restored{hint}");
     Failure::new(Reason::SnapshotInterrupted, message)
 }
 

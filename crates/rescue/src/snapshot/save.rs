@@ -1,6 +1,6 @@
-//! Saves a snapshot of the most up-to-date server.
+//! Saves a snapshot of the most up-to-date server that can provide one.
 
-use super::{describe, most_current_api, rejection};
+use super::{api, describe, failed_test_write, no_server_responds, rejection};
 use crate::transfer::{DownloadError, download_snapshot};
 use convene_consul::http::Consistency;
 use convene_doctor::checks::rescue_command;
@@ -21,8 +21,8 @@ const MAX_ATTEMPTS: usize = 3;
 pub async fn save(mut collector: Collector, file: &Path) -> Result<(), Failure> {
     let mut attempts = 1;
     loop {
-        let view = collector.collect_without_key_counts().await?;
-        match save_once(&collector, &view, file).await {
+        let view = collector.collect().await?;
+        match save_from_any(&collector, &view, file).await {
             Err(Failure {
                 reason: Reason::SnapshotFailed | Reason::SnapshotInterrupted,
                 ..
@@ -32,29 +32,45 @@ pub async fn save(mut collector: Collector, file: &Path) -> Result<(), Failure> 
     }
 }
 
-async fn save_once(collector: &Collector, view: &View, file: &Path) -> Result<(), Failure> {
-    let (server, api) = most_current_api(collector, view)?;
-    let consistency = if view.accepts_writes() {
-        Consistency::Leader
-    } else {
-        Consistency::Stale
-    };
-    let snapshot = download_snapshot(&api, consistency, file)
+/// Tries the servers from the most to the least up to date. If all fail, returns the first failure.
+async fn save_from_any(collector: &Collector, view: &View, file: &Path) -> Result<(), Failure> {
+    let mut first_failure = None;
+    for (server, _) in view.most_current_servers() {
+        // A follower would fetch a consistent snapshot from the leader, and with TLS that transfer
+        // can break off: https://github.com/hashicorp/consul/issues/6893
+        let consistency = match view.leader() {
+            Some(leader) if leader.name == server.name => Consistency::Leader,
+            _ => Consistency::Stale,
+        };
+        match save_from(collector, view, &server.name, consistency, file).await {
+            Ok(()) => {
+                if consistency == Consistency::Stale {
+                    warn_of_stale_data(view, &server.name, first_failure);
+                }
+                return Ok(());
+            }
+            Err(
+                failure @ Failure {
+                    reason: Reason::SnapshotDenied | Reason::SnapshotNotWritten,
+                    ..
+                },
+            ) => return Err(failure),
+            Err(failure) => first_failure = first_failure.or(Some(failure)),
+        }
+    }
+    Err(first_failure.unwrap_or_else(|| no_server_responds(view)))
+}
+
+async fn save_from(
+    collector: &Collector,
+    view: &View,
+    server: &str,
+    consistency: Consistency,
+    file: &Path,
+) -> Result<(), Failure> {
+    let snapshot = download_snapshot(&api(collector, server)?, consistency, file)
         .await
         .map_err(|error| failure(view, server, file, &error))?;
-    match view.writes() {
-        WriteAvailability::Accepted => {}
-        WriteAvailability::SeveralLeaders => warn!(
-            reason = %Reason::SnapshotStale,
-            "the servers have several leaders, and the snapshot has only the data of {server}. To \
-             save each server, see docs/recovery.md#the-servers-have-different-data"
-        ),
-        WriteAvailability::Refused | WriteAvailability::Unknown => warn!(
-            reason = %Reason::SnapshotStale,
-            "no leader was found, so the snapshot may lack recent writes. It is from {server}, \
-             which has the newest data of the servers that responded"
-        ),
-    }
     print(fitted(&format!(
         "Saved {} ({}) from {server} in namespace {}.",
         file.display(),
@@ -64,6 +80,24 @@ async fn save_once(collector: &Collector, view: &View, file: &Path) -> Result<()
     Ok(())
 }
 
+fn warn_of_stale_data(view: &View, server: &str, first_failure: Option<Failure>) {
+    let why = match view.writes() {
+        WriteAvailability::Accepted => "the leader provided none".to_owned(),
+        WriteAvailability::SeveralLeaders => "the servers have several leaders. To save each \
+            server, see docs/recovery.md#the-servers-have-different-data"
+            .to_owned(),
+        WriteAvailability::Refused | WriteAvailability::Unknown => {
+            failed_test_write(view).unwrap_or_else(|| "no leader was found".to_owned())
+        }
+    };
+    let first_failure = first_failure.map_or_default(|it| format!(". The first failure was: {it}"));
+    warn!(
+        reason = %Reason::SnapshotStale,
+        "the snapshot has the data of {server} and may lack recent writes, because \
+         {why}{first_failure}"
+    );
+}
+
 fn failure(view: &View, server: &str, file: &Path, error: &DownloadError) -> Failure {
     let file = file.display();
     match error {
@@ -71,15 +105,17 @@ fn failure(view: &View, server: &str, file: &Path, error: &DownloadError) -> Fai
             Reason::SnapshotNotWritten,
             format!("cannot write {file}: {error}. Free up space, or choose another directory"),
         ),
-        DownloadError::Incomplete => Failure::new(
+        DownloadError::Incomplete(_) => Failure::new(
             Reason::SnapshotInterrupted,
             format!(
-                "{error}, so {file} was not written. If the connection keeps dropping, run the \
-                 command from a machine closer to the cluster"
+                "no snapshot of {server} was saved: {error}. If the connection keeps dropping, \
+                 run the command from a machine closer to the cluster"
             ),
         ),
         DownloadError::Consul(error) => rejection(view, server, error).unwrap_or_else(|| {
-            let fix = if !view.accepts_writes() {
+            let fix = if let Some(why) = failed_test_write(view) {
+                format!("Before that, {why}")
+            } else if !view.accepts_writes() {
                 let rescue = rescue_command(view);
                 format!("Consul needs a leader. `{rescue}` saves the disks before it repairs that")
             } else if error.needs_write_before_snapshot() {
