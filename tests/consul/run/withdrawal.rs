@@ -177,6 +177,7 @@ fn follower_and_leader_withdraw_with_acls_and_tls_during_a_key_rotation() {
                 .send(rotation_step.clone(), "/v1/operator/keyring", &key);
             response.filter(|(status, _)| *status == 200)
         });
+        let before = gossip_entry(first, &cluster.servers[number].name, &encryption);
         let (session, why) = cluster.stop(number);
         assert_eq!(why, None);
         assert_eq!(cluster.final_state(number, &encryption), MemberState::Left);
@@ -190,6 +191,8 @@ fn follower_and_leader_withdraw_with_acls_and_tls_during_a_key_rotation() {
         let leader = cluster.servers.iter().find(|it| it.ip == leader).unwrap();
         let entry = gossip_entry(leader, &stopped.name, &encryption);
         assert_eq!(entry.state, MemberState::Suspect);
+        // One round before the agent's exit, and three after it.
+        assert!(entry.incarnation >= before.incarnation + 4 * 5);
         assert!(stopped.json("convene/state.json")["last_restart"]["withdrawal"].is_number());
         cluster.restart(number);
         assert!(cluster.has_session(&session));
