@@ -78,6 +78,7 @@ fn rejection(view: &View, server: &str, error: &consul::Error) -> Option<Failure
 }
 
 fn denial(view: &View, error: &str) -> Failure {
+    let error = error.trim_end_matches('.');
     let source = export_token_command(view)
         .map_or_default(|command| format!(". The chart stores one in a Secret: `{command}`"));
     let message = format!(

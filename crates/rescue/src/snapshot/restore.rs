@@ -60,13 +60,16 @@ pub async fn preview_restore(
         describe(file.snapshot),
         counts.map_or_default(|counts| format!(" ({counts})"))
     )));
-    if destination.bootstrap_token.is_some() {
+    // A cluster whose ACLs are not bootstrapped denies a snapshot.
+    print_steps(&if destination.bootstrap_token.is_some() {
         print("It would first bootstrap the cluster's ACLs with your token.");
-    }
-    print_steps(&advice![
-        "nothing was changed. To restore, add --yes. To be able to undo that, first run:",
-        Advice::command(convene_command(&view, "snapshot save before-restore.snap"))
-    ]);
+        advice!["nothing was changed. To restore, add --yes."]
+    } else {
+        advice![
+            "nothing was changed. To restore, add --yes. To be able to undo that, first run:",
+            Advice::command(convene_command(&view, "snapshot save before-restore.snap"))
+        ]
+    });
     Ok(())
 }
 
