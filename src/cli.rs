@@ -211,7 +211,7 @@ pub struct RunArgs {
         help_heading = "Supervision"
     )]
     pub refuse_reads_until_ready: Option<bool>,
-    /// Whether a restarting server withdraws from the clients' server lists
+    /// Whether a restarting server withdraws from the clients
     ///
     /// Client agents then stop using the server before it stops, and the leader keeps its locks
     /// for longer while it is down.
