@@ -4,7 +4,7 @@ use super::{api, describe, failed_test_write, no_server_responds, rejection};
 use crate::transfer::{DownloadError, download_snapshot};
 use convene_consul::http::Consistency;
 use convene_doctor::checks::rescue_command;
-use convene_doctor::cluster::{View, WriteAvailability};
+use convene_doctor::cluster::{Server, View, WriteAvailability};
 use convene_doctor::collect::Collector;
 use convene_report::terminal::{fitted, print};
 use convene_report::{Failure, Reason};
@@ -32,10 +32,18 @@ pub async fn save(mut collector: Collector, file: &Path) -> Result<(), Failure> 
     }
 }
 
-/// Tries the servers from the most to the least up to date. If all fail, returns the first failure.
+/// Returns the servers from the most to the least up to date. A leader whose writes hang comes last,
+/// because its snapshot would hang too, and a follower has every write that it has acknowledged.
+fn sources(view: &View) -> impl Iterator<Item = &Server> {
+    let mut servers = Vec::from_iter(view.most_current_servers());
+    servers.sort_by_key(|(_, agent)| agent.are_writes_hung);
+    servers.into_iter().map(|(server, _)| server)
+}
+
+/// Tries each of the [`sources`]. If all fail, returns the first failure.
 async fn save_from_any(collector: &Collector, view: &View, file: &Path) -> Result<(), Failure> {
     let mut first_failure = None;
-    for (server, _) in view.most_current_servers() {
+    for server in sources(view) {
         // A follower would fetch a consistent snapshot from the leader, and with TLS that transfer
         // can break off: https://github.com/hashicorp/consul/issues/6893
         let consistency = match view.leader() {
@@ -126,5 +134,27 @@ fn failure(view: &View, server: &str, file: &Path, error: &DownloadError) -> Fai
             let message = format!("{server} returned no snapshot: {error}. {fix}");
             Failure::new(Reason::SnapshotFailed, message)
         }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::sources;
+    use crate::fixtures::{View, agent, healthy, names};
+
+    #[test]
+    fn leader_comes_first_unless_its_writes_hang() {
+        let order = |view: &View| Vec::from_iter(sources(view).map(|it| it.name.clone()));
+        let mut view = healthy(3);
+        for (number, index) in [(0, 102), (1, 101), (2, 100)] {
+            agent(&mut view, number).last_log = Some((2, index));
+        }
+        assert_eq!(order(&view), names(&[0, 1, 2]));
+        for number in 0..3 {
+            agent(&mut view, number).commits_writes = None;
+        }
+        assert_eq!(order(&view), names(&[0, 1, 2]));
+        agent(&mut view, 0).are_writes_hung = true;
+        assert_eq!(order(&view), names(&[1, 2, 0]));
     }
 }
