@@ -264,7 +264,8 @@ fn in_memory_finding(view: &View) -> Finding {
     );
     let restart = advice![
         commands::replace_flag(view, "-dev", &["-server", &expect, &join]),
-        commands::delete_all_pods(view),
+        // A rollout would block on the first server, which has no leader without the others.
+        commands::delete_regardless_of_data(view, &Vec::from_iter(&view.servers)),
         commands::rollout(view, "status"),
     ];
     let snapshot = |words: &str| {

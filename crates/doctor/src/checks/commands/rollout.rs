@@ -202,6 +202,11 @@ pub fn delete_together(view: &View, servers: &[&Server]) -> Advice {
                 data would be lost"
             .into();
     }
+    delete_regardless_of_data(view, servers)
+}
+
+/// Like [`delete_together`], for a fix that has saved any data that the Pods would lose.
+pub fn delete_regardless_of_data(view: &View, servers: &[&Server]) -> Advice {
     let names: Vec<_> = servers.iter().map(|server| server.name.as_str()).collect();
     // Before 1.36, kubectl can wait forever for a Pod that is replaced while it waits for another:
     // https://github.com/kubernetes/kubernetes/issues/135562

@@ -197,6 +197,10 @@ pub const FIXES: &[FixCase] = &[
         r#"/args/3","value":"-retry-join=consul-server""#,
     ),
     (
+        |view| set_args(view, &["agent", "-dev"]),
+        "delete pod consul-server-0 consul-server-1 consul-server-2",
+    ),
+    (
         |view| set_args(view, &["sh", "-c", "consul agent -dev -ui"]),
         "-server -bootstrap-expect=3",
     ),
