@@ -15,8 +15,9 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How long the agent may take to find the other servers. After that, the suspicion has ended.
-const TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the agent may take to find the other servers. The suspicion lasts up to 100 s with
+/// `locks`, and three times as long in a pool of 1,000 members.
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Joins each live server once, if the last restart had a withdrawal. The leader is among them, and
 /// may take 10 s to contact this server.
