@@ -82,8 +82,8 @@ reasons! {
     /// or was scaled down. Its Raft peer can now be removed without waiting for gossip's timeout.
     SuspicionEnded => Success,
     /// A restarting server did not withdraw from the client agents' server lists, or not completely.
-    /// The message has the cause. As with plain Consul, clients keep using it until gossip reports it as failed
-    /// after about 6 s, which also ends its sessions.
+    /// The message has the cause. As with plain Consul, clients keep using it until gossip reports
+    /// it as failed after about 6 s, which also ends its sessions.
     NotWithdrawn => Success,
     /// convene marked the gossip member at this server's old address as `left`, because the
     /// previous agent had stopped without leaving the cluster. The peers now accept the new address

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 /// How many bytes of a snapshot are read and sent at a time.
 const CHUNK_SIZE: u64 = 256 << 10;
+const PATH: &str = "/v1/snapshot";
 
 /// Whose state a snapshot has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,7 +28,7 @@ impl Consistency {
     /// The path and query of the request for such a snapshot.
     pub const fn path(self) -> &'static str {
         match self {
-            Self::Leader => "/v1/snapshot",
+            Self::Leader => PATH,
             Self::Stale => "/v1/snapshot?stale",
         }
     }
@@ -54,8 +55,6 @@ impl AgentClient {
             }
         });
         let body = Body::wrap(StreamBody::new(stream::iter(chunks)));
-        self.open(Method::PUT, Consistency::Leader.path(), body, timeout)
-            .await
-            .map(drop)
+        self.open(Method::PUT, PATH, body, timeout).await.map(drop)
     }
 }
