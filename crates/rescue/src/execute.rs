@@ -106,7 +106,7 @@ pub async fn execute(command: &StepCommand, collector: &mut Collector) -> Result
             file,
         } => {
             create_directory_of(file)?;
-            download_snapshot(&api(collector, server)?, *consistency, file)
+            download_snapshot(&api(collector, server)?, *consistency, DATA_TIMEOUT, file)
                 .await
                 .map_err(|error| match error {
                     DownloadError::Consul(error) => ActionError::from(error),

@@ -45,9 +45,11 @@ pub struct Upload {
 
 /// Saves a snapshot as `file`, which only its owner can read. An existing file is replaced only
 /// once the new one is verified. A partial download is deleted, also if the future is dropped.
+/// Consul has `response_timeout` to take the snapshot.
 pub async fn download_snapshot(
     api: &AgentClient,
     consistency: Consistency,
+    response_timeout: Duration,
     file: &Path,
 ) -> Result<Snapshot, DownloadError> {
     let partial_file = tempfile::Builder::new()
@@ -59,7 +61,11 @@ pub async fn download_snapshot(
         .tempfile_in(directory_of(file))?;
     let response = {
         let _status = StatusLine::show("Waiting for Consul to take the snapshot");
-        api.snapshot(consistency, DATA_TIMEOUT).await?
+        let request = api.snapshot(consistency, DATA_TIMEOUT);
+        timeout(response_timeout, request).await.map_err(|_| {
+            let seconds = response_timeout.as_secs();
+            DownloadError::Incomplete(format!("did not start within {seconds} s"))
+        })??
     };
     let output = partial_file.as_file();
     let status = || progress::line(offset(output).unwrap_or(0), None);

@@ -1,7 +1,7 @@
 //! Saves a snapshot of the most up-to-date server that can provide one.
 
 use super::{api, describe, failed_test_write, no_server_responds, rejection};
-use crate::transfer::{DownloadError, download_snapshot};
+use crate::transfer::{DATA_TIMEOUT, DownloadError, download_snapshot};
 use convene_consul::http::Consistency;
 use convene_doctor::checks::rescue_command;
 use convene_doctor::cluster::{Server, View, WriteAvailability};
@@ -9,9 +9,12 @@ use convene_doctor::collect::Collector;
 use convene_report::terminal::{fitted, print};
 use convene_report::{Failure, Reason};
 use std::path::Path;
+use std::time::Duration;
 use tracing::warn;
 
 const MAX_ATTEMPTS: usize = 3;
+/// How long a leader may take for a snapshot if nothing shows that its disk works.
+const UNPROVEN_LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Saves a snapshot as `file`. After any failure, an earlier file is unchanged.
 ///
@@ -38,6 +41,17 @@ fn sources(view: &View) -> impl Iterator<Item = &Server> {
     let mut servers = Vec::from_iter(view.most_current_servers());
     servers.sort_by_key(|(_, agent)| agent.are_writes_hung);
     servers.into_iter().map(|(server, _)| server)
+}
+
+/// Limits the wait for a leader that ACLs kept from committing the test write, because its disk may
+/// hang. The limit applies only if another server can provide the snapshot instead.
+fn response_timeout(view: &View, consistency: Consistency) -> Duration {
+    let is_proven = view.agents().any(|(_, agent)| agent.has_committed_write());
+    if consistency == Consistency::Leader && !is_proven && sources(view).count() > 1 {
+        UNPROVEN_LEADER_TIMEOUT
+    } else {
+        DATA_TIMEOUT
+    }
 }
 
 /// Tries each of the [`sources`]. If all fail, returns the first failure.
@@ -76,7 +90,8 @@ async fn save_from(
     consistency: Consistency,
     file: &Path,
 ) -> Result<(), Failure> {
-    let snapshot = download_snapshot(&api(collector, server)?, consistency, file)
+    let timeout = response_timeout(view, consistency);
+    let snapshot = download_snapshot(&api(collector, server)?, consistency, timeout, file)
         .await
         .map_err(|error| failure(view, server, file, &error))?;
     print(fitted(&format!(
@@ -139,8 +154,25 @@ fn failure(view: &View, server: &str, file: &Path, error: &DownloadError) -> Fai
 
 #[cfg(test)]
 mod tests {
-    use super::sources;
+    use super::{Consistency, DATA_TIMEOUT, response_timeout, sources};
     use crate::fixtures::{View, agent, healthy, names};
+
+    #[test]
+    fn only_an_unproven_leader_with_followers_has_a_short_timeout() {
+        for (size, is_denied, consistency, is_short) in [
+            (3, true, Consistency::Leader, true),
+            (3, false, Consistency::Leader, false),
+            (3, true, Consistency::Stale, false),
+            (1, true, Consistency::Leader, false),
+        ] {
+            let mut view = healthy(size);
+            for number in 0..size {
+                agent(&mut view, number).is_write_denied = is_denied;
+            }
+            let timeout = response_timeout(&view, consistency);
+            assert_eq!(timeout < DATA_TIMEOUT, is_short, "{size} {consistency:?}");
+        }
+    }
 
     #[test]
     fn leader_comes_first_unless_its_writes_hang() {
