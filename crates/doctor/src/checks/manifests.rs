@@ -272,9 +272,18 @@ fn in_memory_finding(view: &View) -> Finding {
         let words = format!("snapshot {words} {}.snap", view.name);
         Advice::command(commands::convene_command(view, &words))
     };
+    let save = if view.servers.len() > 1 {
+        advice![format!(
+            "each server has its own data, so save all of them, and copy the one to keep to \
+             {}.snap: see docs/recovery.md#the-servers-have-different-data",
+            view.name
+        )]
+    } else {
+        snapshot("save")
+    };
     let fix = advice![
-        snapshot("save"),
-        restart.only_if("only once you have that snapshot"),
+        save,
+        restart.only_if("only once you have saved the data"),
         snapshot("restore --yes").only_if("restore the data once the new servers have a leader")
     ];
     Finding::for_stateful_set(view, "with -dev, Consul keeps all data only in memory", fix)

@@ -201,6 +201,10 @@ pub const FIXES: &[FixCase] = &[
         "delete pod consul-server-0 consul-server-1 consul-server-2",
     ),
     (
+        |view| set_args(view, &["agent", "-dev"]),
+        "docs/recovery.md#the-servers-have-different-data",
+    ),
+    (
         |view| set_args(view, &["sh", "-c", "consul agent -dev -ui"]),
         "-server -bootstrap-expect=3",
     ),
