@@ -103,9 +103,10 @@ fn update_without_losing_voters(servers: &TestNamespace) {
 }
 
 /// Bootstraps ACLs, as the chart's Job does.
-fn bootstrap_acls(servers: &TestNamespace) {
-    let bootstrap = json!({"BootstrapSecret": TOKEN}).to_string();
+fn bootstrap_acls(servers: &TestNamespace, token: &str) {
+    let bootstrap = json!({"BootstrapSecret": token}).to_string();
     servers.wait_for("a token", || {
+        servers.use_token(token);
         // If the bootstrap response was lost, the token already exists and the lookup succeeds.
         servers.agents().iter().any(|agent| {
             let created = agent.request_json(Method::PUT, "/v1/acl/bootstrap", &bootstrap);
@@ -113,7 +114,7 @@ fn bootstrap_acls(servers: &TestNamespace) {
         })
     });
     servers.kubectl(&format!(
-        "create secret generic consul-bootstrap-acl-token --from-literal=token={TOKEN}"
+        "create secret generic consul-bootstrap-acl-token --from-literal=token={token}"
     ));
 }
 
@@ -124,7 +125,7 @@ fn convene_can_be_added_to_and_removed_from_a_secure_release() {
     servers.sh(SECRETS);
     servers.sh(SECURE_CONFIG);
     apply_release(&servers, "CONSUL_IMAGE", "first", 0);
-    bootstrap_acls(&servers);
+    bootstrap_acls(&servers, TOKEN);
     let before = ids(&servers.wait_for_cluster(3));
     let state = servers.store_whole_state(Acls::On);
 

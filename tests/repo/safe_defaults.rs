@@ -67,7 +67,7 @@ fn saved_secrets_are_private() {
             scripts.extend(blocks.filter(|code| SAVES.iter().any(|it| code.contains(it))));
         }
     }
-    assert!(scripts.len() >= 8, "{scripts:?}");
+    assert!(scripts.len() >= 9, "{scripts:?}");
     for script in scripts {
         let files = created_files(&script);
         assert!(!files.is_empty(), "{script}");

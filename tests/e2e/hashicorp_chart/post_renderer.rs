@@ -86,20 +86,23 @@ impl Release {
         release
     }
 
-    /// Installs the release with this image, and stores test data.
+    /// Installs the release with this image, creates convene's token, and stores test data.
     fn install(&self, image: &str) -> WholeState {
-        let servers = &self.servers;
+        self.install_empty(image, TOKEN);
+        if self.acls == Acls::On {
+            self.sh_with_token(&block(GUIDE, ADD, "acl policy create"));
+        }
+        self.servers.store_whole_state(self.acls)
+    }
+
+    fn install_empty(&self, image: &str, management_token: &str) {
         self.sh(&format!(
             "helm install consul ./chart --set server.image={image}"
         ));
         if self.acls == Acls::On {
-            bootstrap_acls(servers);
+            bootstrap_acls(&self.servers, management_token);
         }
-        servers.wait_for_cluster(3);
-        if self.acls == Acls::On {
-            self.sh_with_token(&block(GUIDE, ADD, "acl policy create"));
-        }
-        servers.store_whole_state(self.acls)
+        self.servers.wait_for_cluster(3);
     }
 
     fn sh(&self, script: &str) {
@@ -199,6 +202,30 @@ fn post_renderer_adds_and_removes_convene_with_acls_and_tls() {
     let voters = operate::replace_disk(&release);
     operate::save_and_restore(&release);
     release.remove_convene(&voters, &state);
+}
+
+#[test]
+fn snapshot_and_tokens_restore_a_reinstalled_release() {
+    let image = variable("CONSUL_IMAGE");
+    let (old, new) = (Release::new(Acls::On), Release::new(Acls::On));
+    let state = old.install(&image);
+    let step = |text| block(OPERATE, "Save and restore a snapshot", text);
+    old.sh_with_token(&step("snapshot save"));
+    old.sh(&step("kubectl get secret"));
+    let destination = new.servers.directory.path().display();
+    old.sh(&format!("mv backup.snap tokens.yaml '{destination}'"));
+    old.servers.remove();
+
+    new.install_empty(&image, &TOKEN.replace('5', "6"));
+    new.sh_with_token(&step("kubectl replace"));
+    new.servers.use_token(TOKEN);
+    new.servers.take_raft_snapshots();
+    new.save_upgrade_command("");
+    new.change(3, &step("upgrade.sh"));
+    let management_token = new.servers.secret("consul-bootstrap-acl-token", "token");
+    assert_eq!(management_token.as_deref(), Some(TOKEN));
+    new.servers.assert_only_finding("CpuLimit", TOKEN);
+    new.servers.assert_whole_state(&state);
 }
 
 #[test]

@@ -81,7 +81,7 @@ pub fn save_and_restore(release: &Release) {
     servers.request_any(Method::PUT, "/v1/kv/restore/before", "x");
     run("snapshot save");
     servers.request_any(Method::PUT, "/v1/kv/restore/after", "x");
-    run("snapshot restore");
+    run("restore backup.snap --yes\n");
     let keys = servers.request_any(Method::GET, "/v1/kv/restore/?keys&consistent", "");
     assert_eq!(keys, json!(["restore/before"]));
     servers.wait_for_cluster(3);
