@@ -113,6 +113,14 @@ fn bootstrap_acls(servers: &TestNamespace, token: &str) {
             created.is_some() || agent.get("/v1/acl/token/self").is_some()
         })
     });
+    // Once a lagging follower has rejected the token, `servers` falls back to its default token.
+    servers.wait_for("the token on every server", || {
+        servers.use_token(token);
+        let agents = servers.agents();
+        agents
+            .iter()
+            .all(|it| it.get("/v1/acl/token/self").is_some())
+    });
     servers.kubectl(&format!(
         "create secret generic consul-bootstrap-acl-token --from-literal=token={token}"
     ));
