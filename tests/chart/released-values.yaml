@@ -34,6 +34,12 @@ autoRepair:
 fastFailover:
   enabled: false
 terminationGracePeriodSeconds: 120
+livenessProbe:
+  enabled: true
+  initialDelaySeconds: 0
+  periodSeconds: 10
+  timeoutSeconds: 5
+  failureThreshold: 6
 commonLabels: {}
 commonAnnotations: {}
 podLabels: {}
@@ -87,6 +93,7 @@ client:
   tolerations: [{operator: Exists}]
   priorityClassName: ""
   updateStrategy: {}
+  livenessProbe: {}
 sync:
   enabled: false
   namespaces: []
