@@ -82,6 +82,9 @@ pub const START_NOW: &str = "convene/start-now";
 /// cluster](../recovery.md#a-volume-of-another-cluster). The server waits while this file exists,
 /// unless a leader of its own cluster responds.
 pub const OTHER_CLUSTER: &str = "convene/other-cluster";
+/// Records when an empty server last saw its old Raft peer at its own address, so that [the
+/// cooldown](servers.md#the-cooldown-after-a-lost-disk) outlasts a restart.
+pub const PREDECESSOR: &str = "convene/predecessor.json";
 /// Records whether the server has applied its Raft log since the agent last started. The server is
 /// not ready until it has.
 pub const LOG_APPLIED: &str = "convene/log-applied.json";
@@ -526,8 +529,13 @@ impl DataDir {
 
 /// The current Unix time in seconds.
 pub fn unix_time() -> u64 {
+    unix_time_ms() / 1000
+}
+
+/// The current Unix time in milliseconds.
+pub fn unix_time_ms() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    now.unwrap_or_default().as_secs()
+    now.unwrap_or_default().as_millis() as u64
 }
 
 /// Creates the data directory and any missing parents. Each inherits the owner of its parent. If

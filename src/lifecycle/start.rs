@@ -6,14 +6,16 @@
 //! 1. `advertise` chooses the server's address.
 //! 2. `facts` reads the volume and the cluster marker, and queries the peers. `reverted` reads
 //!    where the data ends, and `other_cluster` compares the volume's Raft peers with a leader's.
-//! 3. `decide` applies the rules. If the server must wait, it goes back to step 2.
+//! 3. `decide` applies the rules, and `cooldown` delays an empty server at its predecessor's
+//!    address. If the server must wait, it goes back to step 2.
 //! 4. `commit` records the start before the agent can act on it. If the server starts on its
 //!    snapshot, `missing_log` first gives it an empty log.
 //! 5. `snapshot` removes the snapshot of an abandoned recovery or an interrupted restore.
 //! 6. `old_address` makes the peers' gossip accept a new address.
 //! 7. `promotion` records whether the server joins as a non-voter.
 //! 8. `delete_one_shot_files` deletes the `START_NOW` file, with which the operator forces a start,
-//!    and Consul's `server_metadata.json`. The record of another cluster is deleted too.
+//!    and Consul's `server_metadata.json`. The records of another cluster and of the predecessor
+//!    are deleted too.
 //! 9. `render` writes the agent's config, with the backend that `log_store` selects.
 //! 10. [`read_limit`] removes what the previous limit has left behind, and sets a new one.
 //!
@@ -23,6 +25,7 @@
 mod advertise;
 mod agent_user;
 mod commit;
+mod cooldown;
 mod facts;
 mod log_store;
 mod missing_log;
@@ -46,7 +49,7 @@ use crate::lifecycle::observe::promotion;
 use crate::lifecycle::peers::find_for_client;
 use crate::lifecycle::{gossip, wiring};
 use crate::settings::{Config, Container};
-use crate::volume::{OTHER_CLUSTER, START_NOW};
+use crate::volume::{OTHER_CLUSTER, PREDECESSOR, START_NOW};
 use advertise::Advertised;
 use commit::{record_client_start, record_start};
 use convene_consul::rpc::diagnose_certificate;
@@ -61,6 +64,7 @@ use convene_rules::start::{
     Decision, Rule, StartFacts, StartPlan, decide, destructive_repair, start_now,
     suggested_start_now, supplies_forced_vote,
 };
+use cooldown::Cooldown;
 use facts::FactFinder;
 use nix::sys::signal::Signal;
 use other_cluster::ClusterComparison;
@@ -173,6 +177,7 @@ async fn prepare_server(
     node_id::delete_unused_file(context)?;
     delete_one_shot_files(context)?;
     delete_file(context, OTHER_CLUSTER)?;
+    delete_file(context, PREDECESSOR)?;
     let config = write_config(context, start, &address, &facts.discovery).await?;
     read_limit::remove_leftovers(context);
     let read_limit = match limit {
@@ -196,6 +201,7 @@ async fn wait_for_start<'a>(
     let mut decisions = DecisionLog::new("start");
     let mut has_announced_predecessor = false;
     let mut comparison = ClusterComparison::default();
+    let mut cooldown = Cooldown::resume(context, address.own_ips(&context.config));
     loop {
         let mut marker = read_marker(context).await;
         if !context.data.has_raft_log()? {
@@ -212,17 +218,25 @@ async fn wait_for_start<'a>(
             progress.wait(blocker).await;
             continue;
         }
+        let decision = decide(&facts);
+        cooldown.observe(&facts, &decision).await;
         // Announcing in gossip that the predecessor (this server's previous Raft peer) has left can
         // put it back into the Raft configuration, so observe again before acting on a decision.
         if !has_announced_predecessor
-            && decide(&facts).replaces_predecessor()
+            && decision.replaces_predecessor()
             && let Some(advertise) = address.ip
             && old_address::announce_dead_predecessor(context, &facts, advertise).await
         {
             has_announced_predecessor = true;
             continue;
         }
-        let mut decision = decide_start(context, &facts).await?;
+        let mut decision = apply_start_now(context, &facts, decision).await?;
+        if let Decision::Start(start) = decision
+            && let Some(blocker) = cooldown.blocker(start, &facts)
+            && !is_start_forced(context, &blocker).await?
+        {
+            decision = Decision::Wait(blocker);
+        }
         if let Decision::Start(start) = decision {
             missing_log::replace_if_kept(context, start, &mut facts).await?;
             decision = record_start(context, start, &facts, address).await?;
@@ -237,6 +251,7 @@ async fn wait_for_start<'a>(
                 mut blocker,
             } => {
                 if remove_predecessor(context, &facts, leader).await {
+                    cooldown.record_removal();
                     "waiting for the other servers to replicate the removal of the old Raft peer"
                         .clone_into(&mut blocker.message);
                 }
@@ -356,9 +371,12 @@ fn cancel_obsolete_recovery(context: &Context, facts: &mut StartFacts<'_>) -> Re
     Ok(())
 }
 
-/// Decides how to start, honoring an operator's request to skip the wait.
-async fn decide_start(context: &Context, facts: &StartFacts<'_>) -> Result<Decision, Failure> {
-    let decision = decide(facts);
+/// Turns a wait into a start if the operator has requested that.
+async fn apply_start_now(
+    context: &Context,
+    facts: &StartFacts<'_>,
+    decision: Decision,
+) -> Result<Decision, Failure> {
     if let Decision::Wait(blocker) | Decision::RemovePredecessor { blocker, .. } = &decision
         && let Some(start) = start_now(facts, blocker)
         && is_start_forced(context, blocker).await?

@@ -5,6 +5,7 @@ mod certificates;
 mod clients;
 mod cluster;
 mod configuration;
+mod cooldown;
 mod degraded;
 mod disks;
 mod early_entries;

@@ -83,6 +83,7 @@ const USED_SETTINGS: &[&str] = &[
     "performance",
     "ports",
     "raft_logstore",
+    "raft_trailing_logs",
     "retry_interval",
     "retry_join",
     "retry_join_wan",

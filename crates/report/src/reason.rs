@@ -198,6 +198,10 @@ reasons! {
     /// node ID. To do: Wait until the leader removes that Raft peer. If this takes more than a
     /// minute, see [Autopilot and dead servers](servers.md#autopilot-and-dead-servers).
     PredecessorListed => TryAgain,
+    /// The server joins empty at the address of its old Raft peer, to which the leader may still
+    /// send a snapshot. That could crash the agent. To do: Wait. [The
+    /// cooldown](servers.md#the-cooldown-after-a-lost-disk) takes at most 32 s.
+    PredecessorCooldown => TryAgain,
     /// The servers report different leaders. To do: If they still disagree after a minute, check
     /// the network between them.
     LeadersDiffer => TryAgain,
@@ -558,8 +562,8 @@ impl Reason {
         Self::VolumeOfAnotherCluster,
     ];
 
-    /// Whether the file `convene/start-now` ends a wait that has this reason, on a server whose
-    /// volume has no Raft log. A wait cannot be skipped if the volume is stale or in use.
+    /// Whether the file `convene/start-now` overrides a start decision with this reason, on a server
+    /// whose volume has no Raft log. A wait cannot be skipped if the volume is stale or in use.
     pub const fn can_be_overridden(self) -> bool {
         matches!(
             self,

@@ -26,6 +26,8 @@
 //! A server that has [lost only its log](missing_log) counts as empty, but never bootstraps over
 //! the data that it has left. It waits, or as a single server starts on its snapshot (`Snapshot`).
 //!
+//! A server that joins empty at its predecessor's address may then have to wait for a [cooldown].
+//!
 //! Under any rule, an empty server waits if a flag would make its agent form a second cluster. A
 //! server that keeps its data refuses to start if it cannot work without its [lost ID](node_id).
 //!
@@ -45,6 +47,7 @@
 
 mod bootstrap;
 pub mod commit;
+pub mod cooldown;
 pub mod first_pod;
 mod join;
 pub mod missing_log;
@@ -234,9 +237,16 @@ impl Decision {
     pub fn replaces_predecessor(&self) -> bool {
         match self {
             Self::RemovePredecessor { .. } => true,
-            Self::Start(start) => start.rule == Rule::Join || start.archive,
+            Self::Start(start) => start.joins_empty(),
             Self::Wait(_) | Self::Refuse(_) => false,
         }
+    }
+}
+
+impl StartPlan {
+    /// Whether the server joins a cluster without data, as a new Raft peer.
+    fn joins_empty(self) -> bool {
+        self.rule == Rule::Join || self.archive
     }
 }
 

@@ -9,6 +9,7 @@ use crate::settings::{Advertise, Config};
 use convene_report::{Failure, Reason};
 use convene_rules::volume::PersistedState;
 use futures_util::future::join_all;
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::future::pending;
 use std::net::IpAddr;
@@ -39,6 +40,15 @@ pub struct Advertised {
     pub has_stable_address: bool,
     /// All addresses of the per-Pod Service. Peers may still list this server at any of them.
     pub service_ips: Vec<IpAddr>,
+}
+
+impl Advertised {
+    /// Returns every address that leads to this server.
+    pub fn own_ips(&self, config: &Config) -> BTreeSet<IpAddr> {
+        let mut ips = config.own_addresses();
+        ips.extend(self.ip.iter().chain(&self.service_ips));
+        ips
+    }
 }
 
 /// Determines the address to advertise, and waits until the server can connect to itself there. A

@@ -83,8 +83,6 @@ impl FactFinder {
             }
         }
         let config = &context.config;
-        let mut own_addresses = config.own_addresses();
-        own_addresses.extend(address.ip.iter().chain(&address.service_ips));
         let node_id_file = node_id::file(&context.data, &volume);
         let (stored_id, leftovers) = if volume.has_data {
             (volume.node_id.clone(), Ok(None))
@@ -100,7 +98,7 @@ impl FactFinder {
             pod_name: config.pod_name(),
             node_name: config.node_name(),
             identity: config.identity(),
-            own_addresses,
+            own_addresses: address.own_ips(config),
             has_own_service: address.has_stable_address && config.namespace().is_some(),
             may_lack_config: config.may_be_incomplete(),
             has_unresolved_joins: config.has_unresolved_joins(),

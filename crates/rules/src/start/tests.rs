@@ -1,6 +1,7 @@
 //! Tests for the start decision. Server N has the address 10.0.0.N, and this server is number 2.
 
 mod commit;
+mod cooldown;
 mod first_pod;
 mod lost_node_id;
 mod missing_log;
