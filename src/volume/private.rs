@@ -21,11 +21,13 @@ impl DataDir {
 
     /// Returns the user that the agent runs as, judging by the owner of `raft/`. If others may write
     /// there too, as with `fsGroup`, that can be an earlier user. It must then also own the data
-    /// directory, which the entrypoint of Consul's image gives to the agent's user.
+    /// directory, which the entrypoint of Consul's image gives to the agent's user. That proves
+    /// nothing for root, which owns every new volume.
     pub fn raft_user(&self) -> Option<Uid> {
         let raft = fs::metadata(self.path.join("raft")).ok()?;
         let is_shared = raft.mode() & 0o022 != 0;
-        let is_proven = !is_shared || fs::metadata(&self.path).ok()?.uid() == raft.uid();
+        let is_proven =
+            !is_shared || raft.uid() != 0 && fs::metadata(&self.path).ok()?.uid() == raft.uid();
         is_proven.then(|| Uid::from_raw(raft.uid()))
     }
 }

@@ -50,8 +50,8 @@ impl Monitor {
             if previous != persistence {
                 info!(
                     ?persistence,
-                    "keeping any {ACL_TOKENS}, because the agent's own config may turn token \
-                     persistence on"
+                    "keeping any {ACL_TOKENS}, because the agent has ACLs off, or its own config \
+                     may turn token persistence on"
                 );
             }
             return data.delete_file(FORCED_PERSISTENCE).map(drop);

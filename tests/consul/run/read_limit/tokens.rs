@@ -143,6 +143,24 @@ fn tokens_stay_if_a_wrapper_turns_persistence_on() {
 
 #[test]
 #[ignore = "needs consul"]
+fn tokens_survive_a_start_without_acls_behind_a_wrapper() {
+    let mut acl = acls();
+    acl["enable_token_persistence"] = true.into();
+    let config = json!({"acl": acl});
+    let mut cluster = Cluster::form(1, &config);
+    set_default_token(&cluster.servers[0]);
+    cluster.use_wrapper("start.sh", "exec \"$@\"");
+    cluster.configure(0, &json!({}));
+    let server = restart(&mut cluster);
+    assert!(server.data.join(TOKENS).exists());
+    server.until("the check", || logged_values(server, "persistence").pop());
+    assert!(!server.data.join(RECORD).exists());
+    cluster.configure(0, &config);
+    assert!(has_default_token(restart(&mut cluster)));
+}
+
+#[test]
+#[ignore = "needs consul"]
 fn tokens_stay_if_a_file_of_the_agent_is_unreadable() {
     let config = json!({"acl": acls()});
     let mut cluster = Cluster::form(1, &config);
@@ -273,4 +291,25 @@ fn switch_user_through(wrapper: &str) {
             .unwrap()
             .contains("agent_recovery")
     );
+}
+
+#[test]
+#[ignore = "needs consul, root, setpriv"]
+fn wrapper_that_now_drops_root_starts_on_a_volume_with_an_fs_group() {
+    let mut cluster = Cluster::form(1, &json!({"acl": acls()}));
+    cluster.kill_all();
+    let server = &cluster.servers[0];
+    let consul = server.file("consul");
+    fs::copy(consul_binary(), &consul).unwrap();
+    for (program, change) in [("chgrp", &*NOBODY.to_string()), ("chmod", "g+rwX")] {
+        support::command::run(Command::new(program).args(["-R", change]).arg(&server.data))
+            .unwrap();
+    }
+    let script = format!("exec setpriv --reuid={NOBODY} --regid={NOBODY} --clear-groups \"$@\"");
+    cluster.use_wrapper("su-exec", &script);
+    let mut command = cluster.command(0);
+    command[1] = consul.display().to_string();
+    cluster.run(0, &command);
+    cluster.servers[0].until_logged("Ready");
+    assert_eq!(triggers(&cluster.servers[0]), ["Leader"]);
 }

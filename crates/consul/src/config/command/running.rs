@@ -52,8 +52,8 @@ impl RunningAgent {
         Some(command.ok()?.config)
     }
 
-    /// Whether the agent persists its tokens only because of one occurrence of `flag`. `None` if a
-    /// part of its config cannot be read.
+    /// Whether the agent persists its tokens only because of one occurrence of `flag`. An agent
+    /// without ACLs persists none. `None` if a part of its config cannot be read.
     pub fn persists_tokens_only_by(&self, flag: &str) -> Option<bool> {
         let mut words = self.words.clone();
         if let Some(index) = words.iter().position(|word| word == flag) {
@@ -61,8 +61,10 @@ impl RunningAgent {
         }
         let (_, without) =
             AgentCommand::parse_running_command(words, self.command.directory.clone())?;
+        let config = &self.command.config;
+        let persists_tokens = config.acls_enabled() == Some(true) && config.persists_tokens();
         (self.command.read_errors.is_empty() && without.read_errors.is_empty())
-            .then(|| self.command.config.persists_tokens() && !without.config.persists_tokens())
+            .then(|| persists_tokens && !without.config.persists_tokens())
     }
 
     /// Whether this server leaves the cluster on SIGINT.

@@ -54,7 +54,7 @@ pub enum TokenPersistence {
     Unchecked,
     /// Only convene's flag turns it on.
     Forced,
-    /// The user's config turns it on too, or a wrapper has overridden the flag.
+    /// The user's config turns it on too, a wrapper has overridden the flag, or ACLs are off.
     Configured,
     /// convene could not read all config files of the running agent.
     Unknown,
