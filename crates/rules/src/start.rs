@@ -220,9 +220,11 @@ impl StartFacts<'_> {
         self.volume.state.as_ref()
     }
 
-    /// Whether the agent may join servers that convene cannot find.
+    /// Whether the agent may join servers that convene cannot find or query.
     fn may_miss_servers(&self) -> bool {
-        self.has_unresolved_joins || self.may_lack_config
+        self.has_unresolved_joins
+            || self.may_lack_config
+            || self.discovery.peer_with_tls_failure().is_some()
     }
 
     /// Whether a Raft peer has one of this server's addresses.

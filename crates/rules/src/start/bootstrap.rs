@@ -40,12 +40,10 @@ pub(super) fn decide(facts: &StartFacts<'_>) -> Decision {
 /// - if Kubernetes creates the next Pod only once this one is ready.
 fn wait_for_all_servers(facts: &StartFacts<'_>) -> Option<Decision> {
     let peers = &facts.discovery.peers;
-    let has_tls_failure = facts.discovery.peer_with_tls_failure().is_some();
     if !facts.has_own_service
         || facts.marker != MarkerStatus::Unused
         || facts.may_miss_servers()
         || facts.discovery.creates_pods_in_order
-        || has_tls_failure
     {
         return None;
     }

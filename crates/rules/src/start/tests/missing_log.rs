@@ -143,6 +143,8 @@ fn leftovers_prevent_only_a_bootstrap() {
         ("the others have a leader", |it| it.peers = two_peers_listing(&[0, 1]), Ok((Rule::Join, None))),
         ("the first Pod is missing", |it| (it.first_pod, it.marker) = (Some("consul-server-0"), MarkerStatus::Unused), WAITS),
         ("the server only joins", |it| (it.expect, it.marker) = (Expect::ToJoin, MarkerStatus::Unused), WAITS),
+        ("it only joins, and TLS fails", |it| (it.expect, it.marker, it.peers[0].status) = (Expect::ToJoin, MarkerStatus::Unused, PeerStatus::TlsFailed(String::new())), Ok((Rule::Bootstrap, None))),
+        ("it could bootstrap, and TLS fails", |it| (it.marker, it.peers[0].status) = (MarkerStatus::Unused, PeerStatus::TlsFailed(String::new())), WAITS),
         ("it joins a target that only Consul can resolve", |it| (it.expect, it.marker, it.has_unresolved_joins) = (Expect::ToJoin, MarkerStatus::Unused, true), Ok((Rule::Bootstrap, None))),
     ];
     for (case, change, expected) in cases {
