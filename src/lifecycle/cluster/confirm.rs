@@ -13,8 +13,8 @@ use crate::lifecycle::context::Context;
 use crate::lifecycle::kubernetes::if_allowed;
 use crate::lifecycle::observe::LocalAgent;
 use crate::volume::unix_time;
-use convene_consul::{AgentClient, RaftPeer};
-use convene_report::Reason;
+use convene_consul::{AgentClient, LogPosition, RaftPeer};
+use convene_report::{Reason, error_chain};
 use convene_rules::cluster::committed::{RaftSample, committed_peers};
 use convene_rules::cluster::ledger::ReadyView;
 use convene_rules::cluster::marker::MarkerStatus;
@@ -22,6 +22,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
+use tracing::warn;
 
 /// How long to wait for proof that the Raft configuration is committed.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -54,8 +55,6 @@ pub async fn save_cluster(context: &Context) -> Result<(), Error> {
     };
     let ready = ReadyView {
         raft_peers: agent.map(|agent| agent.raft_peers()),
-        last_log,
-        now_unix: unix_time(),
         // Leadership only matters while the marker has not yet recorded a `convene recover` on this
         // volume, so skip the query otherwise.
         is_leader: state.recovery.is_some_and(|recovery| recovery.unrecorded)
@@ -63,7 +62,26 @@ pub async fn save_cluster(context: &Context) -> Result<(), Error> {
         cluster_id: new_id(),
     };
     let marker = record(context, |ledger| ledger.ready(&ready)).await?;
+    if let Some(position) = last_log {
+        record_position(context, marker.clone(), position).await;
+    }
     confirm_removals(context, agent_client, marker).await
+}
+
+/// Records how far the log has reached. A failure only weakens the check for a reverted volume, so
+/// it must not keep the caller from recording readiness.
+async fn record_position(context: &Context, marker: MarkerStatus, position: LogPosition) {
+    let now_unix = unix_time();
+    let result = record_from_marker(context, marker, |it| it.reached(position, now_unix)).await;
+    if let Err(error) = result
+        && context.may_log()
+    {
+        warn!(
+            reason = %Reason::ClusterMarkerRefused,
+            "could not record this server's log position in the cluster marker, so a reverted \
+             volume may go unnoticed: {}", error_chain(&error)
+        );
+    }
 }
 
 /// Records which of the other servers that `marker` lists as leaving have been removed. Does

@@ -95,8 +95,6 @@ pub struct AgentStart {
 #[derive(Debug, Clone, Default)]
 pub struct ReadyView {
     pub raft_peers: Option<Vec<RaftPeer>>,
-    pub last_log: Option<LogPosition>,
-    pub now_unix: u64,
     /// Whether this server is the leader. Only needed, and only determined, while the marker has
     /// not yet recorded a recovery.
     pub is_leader: bool,
@@ -279,20 +277,19 @@ impl Ledger<'_> {
             };
         }
         self.record_data(&ready.cluster_id);
-        self.record_log(ready);
         self.copy_claims_to_volume();
         WriteFirst::Marker
     }
 
-    /// Records how far this server's log has reached, if that is known and has changed.
-    fn record_log(&mut self, ready: &ReadyView) {
+    /// Records how far the log of a ready server has reached, if that has changed.
+    pub fn reached(&mut self, position: LogPosition, now_unix: u64) -> WriteFirst {
         let log = || {
             Some(RecordedLog {
                 cluster_id: self.volume.state.as_ref()?.marker_id.clone()?,
                 node_id: self.volume.node_id.clone()?,
                 claim_uid: self.claim?.uid.clone(),
-                position: ready.last_log?,
-                recorded_unix: ready.now_unix,
+                position,
+                recorded_unix: now_unix,
             })
         };
         if let Some(log) = log()
@@ -301,6 +298,7 @@ impl Ledger<'_> {
         {
             marker.logs.insert(self.server.to_owned(), log);
         }
+        WriteFirst::Marker
     }
 
     /// Saves the marker's PVCs in the state file, from which a deleted marker is restored.

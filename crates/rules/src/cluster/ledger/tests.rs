@@ -443,25 +443,17 @@ fn pvc_is_released_from_a_completed_scale_down_until_its_server_starts_again() {
     }
 }
 
-fn ready_at(index: u64, now_unix: u64) -> ReadyView {
-    ReadyView {
-        last_log: Some((2, index)),
-        now_unix,
-        ..ReadyView::default()
-    }
-}
-
 #[test]
 fn ready_server_records_its_log_only_when_the_position_has_changed() {
     let mut ledger = member(&[]);
-    let mut record = |view| {
-        ledger.ready(&view);
+    ledger.ready(&ReadyView::default());
+    let mut record = |index, now_unix| {
+        ledger.reached((2, index), now_unix);
         ledger.marker_mut().logs[THIS_SERVER].to_string()
     };
-    assert_eq!(record(ready_at(9, 100)), "cluster/id-0/pvc-0/2/9/100");
-    assert_eq!(record(ready_at(9, 130)), "cluster/id-0/pvc-0/2/9/100");
-    assert_eq!(record(ReadyView::default()), "cluster/id-0/pvc-0/2/9/100");
-    assert_eq!(record(ready_at(10, 160)), "cluster/id-0/pvc-0/2/10/160");
+    assert_eq!(record(9, 100), "cluster/id-0/pvc-0/2/9/100");
+    assert_eq!(record(9, 130), "cluster/id-0/pvc-0/2/9/100");
+    assert_eq!(record(10, 160), "cluster/id-0/pvc-0/2/10/160");
 }
 
 #[test]
@@ -472,7 +464,8 @@ fn every_start_deletes_the_position_and_only_reverted_data_stays_marked_until_it
         (archiving_start(), true, false),
     ] {
         let mut ledger = member(&[]);
-        ledger.ready(&ready_at(9, 100));
+        ledger.ready(&ReadyView::default());
+        ledger.reached((2, 9), 100);
         ledger.found_reverted();
         ledger.start(&AgentStart {
             is_reverted,

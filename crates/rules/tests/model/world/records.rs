@@ -175,12 +175,12 @@ impl DiskWorld {
     pub(super) fn mark_ready(&mut self, server: usize) -> bool {
         let ready = ReadyView {
             raft_peers: Some(self.raft_peers(server)),
-            last_log: known_position(self.raft(server).last_log_position()),
-            now_unix: 0,
             is_leader: self.leads(server),
             cluster_id: self.new_name("cluster"),
         };
+        let last_log = known_position(self.raft(server).last_log_position());
         self.record(server, |ledger| ledger.ready(&ready))
+            && last_log.is_none_or(|it| self.record(server, |ledger| ledger.reached(it, 0)))
             && self.confirm_removals(server)
             && !self.api_fails
     }
