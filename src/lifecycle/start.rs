@@ -240,6 +240,13 @@ async fn wait_for_start<'a>(
         if let Decision::Start(start) = decision {
             missing_log::replace_if_kept(context, start, &mut facts).await?;
             decision = record_start(context, start, &facts, address).await?;
+            // A reverted server waits here for as long as the marker cannot be written.
+            if let Decision::Wait(blocker) = &decision
+                && start.rule == Rule::Data
+                && is_start_forced(context, blocker).await?
+            {
+                decision = record_start(context, Rule::StartNow.start(), &facts, address).await?;
+            }
         }
         decisions.record(|| explain::start(&facts, &decision));
         let blocker = match decision {

@@ -14,6 +14,7 @@ use support::server::LocalServer;
 use support::stateful_set::{MARKER, form, installed, start};
 
 const LOGS: &str = "convene.dev_logs";
+const REVERTED: &str = "convene.dev_reverted";
 
 /// Returns the index that the marker records for a server.
 fn recorded_index(kubernetes: &Kubernetes, server: &LocalServer) -> Option<u64> {
@@ -97,7 +98,7 @@ fn volumes_that_are_reverted_together_start_with_a_warning() {
     until_all_ready(&servers);
     servers.iter().for_each(|server| server.until_key("early"));
     assert!(kubernetes.events().contains(&"DataLost".to_owned()));
-    assert!(kubernetes.get(MARKER)["data"]["convene.dev_reverted"].is_null());
+    assert!(kubernetes.get(MARKER)["data"][REVERTED].is_null());
 }
 
 #[test]
@@ -130,7 +131,58 @@ fn two_reverted_volumes_get_their_writes_back_from_the_current_one() {
     servers.iter().for_each(|server| server.until_key("late"));
 }
 
-/// Plain Consul stands in for the last release, which neither updates nor deletes a position.
+/// Returns servers of which the last two are reverted. The second has announced that, and is down.
+fn with_marked_server_down() -> (Kubernetes, [LocalServer; 3]) {
+    let (kubernetes, mut servers) = copied::<3>();
+    servers[0].kill();
+    servers[1..].iter_mut().for_each(revert);
+    start(&mut servers[1], &consul_binary());
+    servers[1].until_logged("VolumeOutdated");
+    servers[1].kill();
+    assert_eq!(kubernetes.get(MARKER)["data"][REVERTED], servers[1].name);
+    (kubernetes, servers)
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn reverted_server_does_not_yield_to_one_that_is_down() {
+    let (_kubernetes, [mut current, _down, mut reverted]) = with_marked_server_down();
+    start(&mut current, &consul_binary());
+    start(&mut reverted, &consul_binary());
+    reverted.until_key("late");
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn reverted_server_that_cannot_record_its_start_waits_for_the_operator() {
+    let (kubernetes, [mut current, _down, mut reverted]) = with_marked_server_down();
+    kubernetes.fail("PUT", "configmaps", 403);
+    start(&mut current, &consul_binary());
+    start(&mut reverted, &consul_binary());
+    reverted.until("the wait", || {
+        let mut log = reverted.log_since_start().into_iter();
+        log.find(|line| line["reason"] == "ClusterMarkerRefused" && line["waited_s"].is_u64())
+    });
+    write_file(&reverted, "convene/start-now", "");
+    reverted.until_key("late");
+    assert_eq!(rules(&reverted).pop(), Some(json!("StartNow")));
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn server_is_ready_although_the_marker_refuses_its_position() {
+    let (kubernetes, [mut server]) = installed::<1>("60s");
+    start(&mut server, &consul_binary());
+    server.until_logged("Ready");
+    server.kill();
+    kubernetes.fail("PUT", "configmaps", 422);
+    start(&mut server, &consul_binary());
+    server.until_logged("Ready");
+    server.until_logged("ClusterMarkerRefused");
+    assert_eq!(server.json("convene/state.json")["restarting"], false);
+}
+
+/// Plain Consul stands in for a convene that neither updates nor deletes a position.
 #[test]
 #[ignore = "needs consul"]
 fn position_does_not_outlive_a_start_that_could_not_delete_it() {

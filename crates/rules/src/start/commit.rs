@@ -38,10 +38,11 @@ pub fn keeps_agent_state(start: StartPlan, facts: &StartFacts<'_>) -> bool {
     }
 }
 
-/// Whether the marker must be written before the agent may start. False if the server keeps its
-/// data, or if the operator forced the start.
+/// Whether the marker must be written before the agent may start. False if the operator forced the
+/// start, or if the server keeps its data, unless that is [reverted] and competes for a vote.
 pub fn requires_marker_write(start: StartPlan, facts: &StartFacts<'_>) -> bool {
-    (start.archive || !facts.volume.has_data) && start.rule != Rule::StartNow
+    (start.archive || !facts.volume.has_data || reverted::competes_for_vote(facts))
+        && start.rule != Rule::StartNow
 }
 
 /// Revalidates a start against a marker that changed after the decision. A different kind of start

@@ -8,7 +8,8 @@
 //! all volumes can be reverted together.
 //!
 //! If those Pods are all running, but too few to elect a leader, just enough reverted servers start
-//! to complete a quorum. A candidate then needs every vote, so the newest log wins.
+//! to complete a quorum. A candidate then needs every vote, so the newest log wins. The first ones to
+//! record their start in the marker take those votes.
 //!
 //! The rule must not apply:
 //!
@@ -82,6 +83,15 @@ pub(super) fn decide(facts: &StartFacts<'_>) -> Option<Decision> {
     Some(wait(Reason::VolumeOutdated, message))
 }
 
+/// Whether another reverted server could complete the same quorum concurrently. Both together could
+/// outvote the server with the writes, so only the one that wins the marker write may start.
+pub(super) fn competes_for_vote(facts: &StartFacts<'_>) -> bool {
+    let mut pods = other_pods(facts).into_iter().flatten();
+    is_reverted(facts)
+        && quorum_to_complete(facts).is_some()
+        && pods.any(|pod| is_marked_reverted(facts, pod))
+}
+
 /// Returns the warning for a start that accepts the loss of the writes.
 pub fn warning(facts: &StartFacts<'_>, start: StartPlan) -> Option<Failure> {
     if start.archive || !is_reverted(facts) || only_peer_has_all_writes(facts) {
@@ -121,6 +131,13 @@ fn is_marked_reverted(facts: &StartFacts<'_>, pod: &Peer) -> bool {
     marker.is_some_and(|marker| marker.reverted.contains(&pod.name))
 }
 
+/// Whether a Pod's agent runs, or may start at any moment: every start deletes the Pod's position.
+fn has_started(facts: &StartFacts<'_>, pod: &Peer) -> bool {
+    let marker = facts.marker.marker();
+    let has_position = marker.is_some_and(|marker| marker.logs.contains_key(&pod.name));
+    pod.is_running() || is_marked_reverted(facts, pod) && !has_position
+}
+
 fn may_have_writes(facts: &StartFacts<'_>, pod: &Peer) -> bool {
     match &pod.status {
         _ if is_marked_reverted(facts, pod) => false,
@@ -134,17 +151,14 @@ fn may_have_writes(facts: &StartFacts<'_>, pod: &Peer) -> bool {
 }
 
 /// Returns the view of a server with the lost writes, if every Pod that may have them is running,
-/// and this server's vote is needed for their quorum. Reverted servers take turns by name.
+/// and this server's vote is needed for their quorum.
 fn quorum_to_complete<'a>(facts: &'a StartFacts<'_>) -> Option<&'a PeerView> {
     let pods = other_pods(facts)?;
     let holders = pods.iter().filter(|pod| may_have_writes(facts, pod));
     let views: Vec<&PeerView> = holders
         .map(|pod| pod.view().filter(|view| view.last_log.is_some()))
         .collect::<Option<_>>()?;
-    let goes_first = |pod: &&&Peer| {
-        pod.is_running() || is_marked_reverted(facts, pod) && *pod.name < *facts.pod_name
-    };
-    let votes = pods.iter().filter(goes_first).count();
+    let votes = pods.iter().filter(|pod| has_started(facts, pod)).count();
     let view = views.into_iter().max_by_key(|view| view.last_log)?;
     // A Raft peer outside the StatefulSet may have a newer log.
     let are_all_known = view.raft_peers.len() <= 1 + pods.len();

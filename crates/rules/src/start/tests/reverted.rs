@@ -2,9 +2,10 @@
 
 use super::*;
 use crate::cluster::marker::RecordedLog;
-use crate::start::commit::keeps_agent_state;
+use crate::start::commit::{keeps_agent_state, requires_marker_write};
 use crate::start::reverted::{is_reverted, must_announce, warning};
 
+const RIVAL: &str = "consul-server-1";
 const RECORDED_UNIX: u64 = NOW_UNIX - 100;
 
 type Change = fn(&mut StartScenario);
@@ -134,18 +135,51 @@ fn without_a_leader_the_server_waits_only_while_another_pod_may_have_the_writes(
     }
 }
 
+/// Server 0 runs with the writes. Server 1 is marked as reverted, and has not started.
+fn with_rival() -> StartScenario {
+    let mut scenario = reverted();
+    scenario.peers = vec![running(0, Some((2, 9))), peer(1, PeerStatus::Starting)];
+    let marker = marker(&mut scenario);
+    let log = marker.logs[THIS_SERVER].clone();
+    marker.logs.insert(RIVAL.to_owned(), log);
+    marker.reverted.insert(RIVAL.to_owned());
+    scenario
+}
+
 #[test]
-fn only_the_first_of_two_reverted_servers_votes_for_the_current_one() {
-    for (other, expected) in [
-        (1, Err(Reason::VolumeOutdated)),
-        (3, Ok(Some(Reason::DataLost))),
-    ] {
-        let mut scenario = reverted();
-        scenario.peers = vec![running(0, Some((2, 9))), peer(other, PeerStatus::Starting)];
-        marker(&mut scenario)
-            .reverted
-            .insert(format!("consul-server-{other}"));
-        assert_eq!(outcome(scenario), expected, "{other}");
+fn reverted_server_votes_for_the_current_one_unless_another_has_started() {
+    let (waits, starts) = (Err(Reason::VolumeOutdated), Ok(Some(Reason::DataLost)));
+    #[rustfmt::skip]
+    let cases: &[(&str, Change, _)] = &[
+        ("the other one waits", |_| (), starts),
+        ("it is down", |it| it.peers[1] = podless_peer(1), starts),
+        ("it runs", |it| it.peers[1] = running(1, Some((2, 8))), waits),
+        ("it has recorded its start", |it| _ = marker(it).logs.remove(RIVAL), waits),
+        ("it has recorded its start, and is down", |it| { marker(it).logs.remove(RIVAL); it.peers[1] = podless_peer(1) }, waits),
+        ("it is down, and not marked", |it| { marker(it).reverted.clear(); it.peers[1] = podless_peer(1) }, waits),
+    ];
+    for (case, change, expected) in cases {
+        let mut scenario = with_rival();
+        change(&mut scenario);
+        assert_eq!(outcome(scenario), *expected, "{case}");
+    }
+}
+
+#[test]
+fn only_a_start_that_competes_for_a_vote_must_win_the_marker_write() {
+    #[rustfmt::skip]
+    let cases: &[(&str, Change, Rule, bool)] = &[
+        ("another Pod is marked", |_| (), Rule::Data, true),
+        ("a forced start", |_| (), Rule::StartNow, false),
+        ("no Pod is marked", |it| { marker(it).reverted.clear(); it.peers[1].status = PeerStatus::Empty }, Rule::Data, false),
+        ("no Pod has the writes", |it| it.peers[0] = running(0, Some((2, 8))), Rule::Data, false),
+        ("this server has current data", |it| it.last_position = Some((2, 9)), Rule::Data, false),
+    ];
+    for (case, change, rule, expected) in cases {
+        let mut scenario = with_rival();
+        change(&mut scenario);
+        let is_required = scenario.with_facts(|facts| requires_marker_write(rule.start(), facts));
+        assert_eq!(is_required, *expected, "{case}");
     }
 }
 
