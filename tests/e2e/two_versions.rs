@@ -81,8 +81,6 @@ fn chart_upgrades_from_the_released_version_and_back() {
     // The clients' host ports would collide with other tests, so their Pods are not scheduled.
     const SYNC: &str =
         "client.enabled=true,client.nodeSelector.no=node,sync.enabled=true,sync.namespaces={shop}";
-    // The released chart rejects this value.
-    const NEW_VALUE: &str = "livenessProbe.failureThreshold=12";
     let servers = TestNamespace::new(&["secure"]);
     servers.allow_root();
     let is_installed = Cell::new(false);
@@ -93,10 +91,9 @@ fn chart_upgrades_from_the_released_version_and_back() {
             servers.run_block("upgrade.md", "Upgrade convene", "helm rollback", &revision);
         } else {
             servers.sh(&format!(
-                "helm upgrade --install consul '{}' --set-string={} --set='{SYNC},{}'",
+                "helm upgrade --install consul '{}' --set-string={} --set='{SYNC}'",
                 version.chart.display(),
                 image_values(version.image),
-                if is_today { NEW_VALUE } else { "" }
             ));
         }
         servers.run_block("upgrade.md", "Upgrade Consul", "daemonset", &[]);

@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | 1 | No `format` field. `left` means that the server has left, so its data is stale. | No `format`, `id` or `node_ids`. `left_out` lists the node IDs whose data is stale. |
 //! | 2 | An unknown name, port or list is `null` or a placeholder. | May have two cluster IDs. Can hold format 3's `claims` and `addresses`, which are then stale. |
-//! | 3 | Same as format 2. | The current format. The last release preserves the keys that start with `convene.dev_`, but does not update them. |
+//! | 3 | Same as format 2. | The current format. Earlier builds preserve the keys that start with `convene.dev_`, but do not update them. |
 //!
 //! Any other missing field is read as unknown, and the code that uses the field must handle that.
 

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// The output of the last release.
+/// The output of an earlier version.
 const EARLIER_OUTPUT: &str = include_str!("earlier-output.yaml");
 const ARGO_OPTIONS: &str = "argocd.argoproj.io/sync-options";
 
