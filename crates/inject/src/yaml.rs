@@ -64,7 +64,7 @@ pub fn parse(text: &str, preceding_lines: usize) -> Result<Value, Failure> {
         match result
             .as_ref()
             .err()
-            .and_then(|error| quote_strings(&text, error))
+            .and_then(|error| respell(&text, error))
         {
             Some(quoted) => text = quoted,
             None => break result,
@@ -154,34 +154,66 @@ pub fn expanded_size(value: &Value) -> usize {
         }
 }
 
-/// Quotes what has caused `error`, if kubectl reads it as a string although the parser rejects it.
-fn quote_strings(text: &str, error: &Error) -> Option<String> {
-    if let Error::NonFiniteFloat { .. } = error.without_snippet() {
-        return quote_hashes(text);
+/// Rewrites what may have caused `error`, if kubectl accepts it although the parser does not.
+fn respell(text: &str, error: &Error) -> Option<String> {
+    if is_over_budget(error) {
+        return None;
     }
-    let at = error.location()?;
-    quote_dash_at(text, at.line(), at.column())
+    (error.location())
+        .and_then(|at| quote_dash_at(text, at.line(), at.column()))
+        .or_else(|| respell_large_numbers(text))
 }
 
-/// Quotes every commit hash such as `12e4567`, which overflows a float. `None` if there is none.
-fn quote_hashes(text: &str) -> Option<String> {
-    let (mut quoted, mut end) = (String::new(), 0);
+/// Rewrites every number that is [too large](respell_large_number). `None` if there is none.
+fn respell_large_numbers(text: &str) -> Option<String> {
+    let (mut respelled, mut end) = (String::new(), 0);
     let options = granit_parser::options! { emit_comments: false };
     for (event, span) in Parser::new_from_str_with_options(text, options).map_while(Result::ok) {
         if let Event::Scalar {
             value: scalar,
             style: ScalarStyle::Plain { .. },
+            tag: None,
             ..
         } = event
-            && scalar.parse().is_ok_and(f64::is_infinite)
+            && let Some(replacement) = respell_large_number(&scalar)
         {
             let range = span.byte_range()?;
-            quoted.extend([text.get(end..range.start)?, "\"", &scalar, "\""]);
+            respelled.extend([text.get(end..range.start)?, &replacement]);
             end = range.end;
         }
     }
     let rest = text.get(end..)?;
-    (end > 0).then(|| quoted + rest)
+    (end > 0).then(|| respelled + rest)
+}
+
+/// Returns what kubectl makes of a number that overflows 64 bits. A decimal integer becomes a float.
+/// Anything else becomes a string, such as the commit hash `12e4567`.
+fn respell_large_number(scalar: &str) -> Option<String> {
+    if scalar.parse().is_ok_and(f64::is_infinite) {
+        return Some(format!("\"{scalar}\""));
+    }
+    let unsigned = scalar.strip_prefix(['+', '-']).unwrap_or(scalar);
+    let (radix, digits, is_float) = match unsigned.split_at_checked(2)? {
+        ("0x", digits) => (16, digits, false),
+        ("0o", digits) => (8, digits, false),
+        ("0b", digits) => (2, digits, false),
+        _ if unsigned.starts_with('0') => (8, unsigned, true),
+        _ if unsigned.starts_with(|it: char| it.is_ascii_digit()) => (10, unsigned, true),
+        _ => return None,
+    };
+    let magnitude = u128::from_str_radix(&digits.replace('_', ""), radix).ok()?;
+    let limit = if scalar.starts_with('-') {
+        i64::MIN.unsigned_abs()
+    } else {
+        u64::MAX
+    };
+    if magnitude <= limit.into() {
+        None
+    } else if is_float {
+        Some(format!("{}.0", scalar.replace('_', "")))
+    } else {
+        Some(format!("\"{scalar}\""))
+    }
 }
 
 /// Quotes a lone `-` in a flow collection, if there is one at this position.
@@ -267,5 +299,35 @@ impl Layout {
         };
         serde_saphyr::to_string_with_options(value, options)
             .map_err(|error| Failure::from_error(Reason::InvalidConfiguration, &error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn large_integers_are_read_as_by_kubectl() {
+        for (scalar, expected) in [
+            ("18446744073709551615", json!(u64::MAX)),
+            ("-9223372036854775808", json!(i64::MIN)),
+            ("01777777777777777777777", json!(u64::MAX)),
+            ("100000000000000000000", json!(1e20)),
+            ("+100_000_000_000_000_000_000", json!(1e20)),
+            ("-10000000000000000000", json!(-1e19)),
+            ("010000000000000000000000", json!(1e22)),
+            ("10000000000000000000000000000000000000000", json!(1e40)),
+            ("0x10000000000000000", json!("0x10000000000000000")),
+            ("'100000000000000000000'", json!("100000000000000000000")),
+            (
+                "!!str 100000000000000000000",
+                json!("100000000000000000000"),
+            ),
+        ] {
+            // The other items make the first attempt fail.
+            let value = parse(&format!("[{scalar}, &a 200000000000000000000, *a]"), 0);
+            assert_eq!(value.unwrap(), json!([expected, 2e20, 2e20]), "{scalar}");
+        }
     }
 }

@@ -217,6 +217,19 @@ fn scalars_that_kubectl_reads_as_strings_are_accepted() {
 }
 
 #[test]
+fn integer_above_64_bits_keeps_its_spelling() {
+    let limit = "limit: 100000000000000000000\n";
+    let other = format!("\n---\nkind: Quota\nmetadata: {{name: other}}\n{limit}");
+    let edited = MANIFEST.replace(
+        "kind: StatefulSet\n",
+        &format!("kind: StatefulSet\n{limit}"),
+    );
+    let output = inject(&format!("{edited}{other}")).manifest;
+    assert_eq!(output.matches(limit).count(), 2, "{output}");
+    assert!(output.contains("/convene/convene"));
+}
+
+#[test]
 fn placeholder_does_not_hide_the_rest_of_the_stateful_set() {
     let mut set = stateful_set(
         &json!({"args": ["agent", "-server"], "ports": [{"containerPort": "${PORT}"}]}),
