@@ -225,7 +225,10 @@ fn denied_watch_is_an_error_and_an_outage_keeps_the_checks_passing() {
         };
         until_updated();
         node.kubernetes.fail("GET", "pods", status);
-        assert_eq!(node.sync.until_logged(reason)["level"], level);
+        let line = node.sync.until_logged(reason);
+        assert_eq!(line["level"], level);
+        let advises_restart = line.to_string().contains("#restart-the-clients");
+        assert_eq!(advises_restart, status == 401, "{line}");
         // No Pod changes, so the end of a denial causes no event.
         node.kubernetes.clear_failures();
         if let Some(status) = next_status {

@@ -424,11 +424,20 @@ impl<A: Fn() -> AgentClient> SyncController<A> {
     fn log_denial(&mut self, error: &watcher::Error) {
         if Instant::now() >= self.next_denial_log {
             self.next_denial_log = Instant::now() + DENIAL_LOG_INTERVAL;
+            // A token is bound to the ServiceAccount's UID, and the kubelet renews it only when it
+            // is about to expire.
+            let token_advice = if watch_status(error) == Some(401) {
+                ". If the ServiceAccount was recreated, also restart the clients, whose tokens are \
+                 no longer valid: docs/applications.md#restart-the-clients"
+            } else {
+                ""
+            };
             error!(
                 reason = %watch_error_reason(error), error = error_chain(error),
                 "the Kubernetes API denies the watch on this node's Pods, so new Pods are not \
                  registered. If this lasts, all services become critical when their TTLs expire: \
-                 restore the ServiceAccount, ClusterRole and ClusterRoleBinding of `convene sync`"
+                 restore the ServiceAccount, ClusterRole and ClusterRoleBinding of `convene sync`\
+                 {token_advice}"
             );
         }
     }
