@@ -125,15 +125,18 @@ impl<'a> LogSnapshot<'a> {
         } else {
             peers_json::write_peers(&copy, peers)?;
         }
+        let earlier_snapshots = copy.entries(SNAPSHOTS)?;
         let command = agent_command(consul, &copy).map_err(snapshot_failure)?;
         if let RecoveryOutcome::Failed(code) =
             apply_peers_json(&[], &command, &copy, config).await?
         {
             return Err(snapshot_failure(format!("Consul exited with code {code}")));
         }
-        let directory = peers_json::last_snapshot(&copy)?;
-        snapshot.directory =
-            Some(directory.ok_or_else(|| snapshot_failure("Consul wrote no snapshot"))?);
+        // The time in a snapshot's name does not identify the new one, because a clock can be wrong.
+        let name = (copy.entries(SNAPSHOTS)?.into_iter())
+            .find(|name| !earlier_snapshots.contains(name))
+            .ok_or_else(|| snapshot_failure("Consul wrote no snapshot"))?;
+        snapshot.directory = Some(format!("{SNAPSHOTS}/{name}"));
         Ok(snapshot)
     }
 

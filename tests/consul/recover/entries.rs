@@ -37,8 +37,13 @@ struct RecoveryCluster {
 }
 
 impl RecoveryCluster {
-    /// Writes every kind of data to three servers, then kills two of them.
     fn without_quorum(start_mode: StartMode) -> Self {
+        let mut this = Self::formed(start_mode);
+        this.lose_quorum();
+        this
+    }
+
+    fn formed(start_mode: StartMode) -> Self {
         let (servers, options) = three_servers();
         let consul = consul_reporting_1_22(&servers[0].file(""));
         let mut this = Self {
@@ -50,12 +55,15 @@ impl RecoveryCluster {
         };
         (0..3).for_each(|number| this.start(number));
         this.servers.iter().for_each(until_ready);
-        let [first, others @ ..] = &mut this.servers;
-        let state = first.store_without_large_value();
-        this.state = Some(state);
+        this
+    }
+
+    /// Writes every kind of data to the three servers, then kills two of them.
+    fn lose_quorum(&mut self) {
+        let [first, others @ ..] = &mut self.servers;
+        self.state = Some(first.store_without_large_value());
         others.iter_mut().for_each(LocalServer::kill);
         first.until_no_leader();
-        this
     }
 
     fn start(&mut self, number: usize) {
@@ -179,6 +187,35 @@ fn offline_recovery_after_init_keeps_all_entries() {
     cluster.start(0);
     cluster.assert_no_data_lost();
     assert_eq!(cluster.servers[0].count("RecoveryDropsEntries"), 0);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn earlier_snapshot_from_a_clock_that_was_ahead_is_not_mistaken_for_the_new_one() {
+    let mut cluster = RecoveryCluster::formed(StartMode::Init);
+    let first = &cluster.servers[0];
+    first.until("a snapshot", || {
+        let mut save = Command::new(&cluster.consul);
+        save.args(["snapshot", "save", "-stale"])
+            .arg(format!("-http-addr={}:8500", first.ip))
+            .arg(first.file("saved.snap"));
+        support::command::run(&mut save).ok()
+    });
+    cluster.lose_quorum();
+    cluster.servers[0].kill();
+    for snapshot in cluster.files("raft/snapshots") {
+        let mut meta: serde_json::Value =
+            serde_json::from_slice(&fs::read(snapshot.join("meta.json")).unwrap()).unwrap();
+        let name = format!("{}0", meta["ID"].as_str().unwrap());
+        meta["ID"] = json!(name);
+        fs::write(snapshot.join("meta.json"), meta.to_string()).unwrap();
+        fs::rename(&snapshot, snapshot.with_file_name(name)).unwrap();
+    }
+    cluster.set_consul_on_path(Some(&cluster.consul.clone()));
+    cluster.recover();
+    assert!(cluster.has_recovery_snapshot());
+    cluster.start(0);
+    cluster.assert_no_data_lost();
 }
 
 #[test]
