@@ -64,16 +64,28 @@ fn server_waits_for_its_promotion_only_if_it_has_left() {
         start_with(server, &consul, &[], &[ACLS]);
     }
     servers.iter().for_each(until_ready);
-    let server = &mut servers[2];
-    for (leave, must_wait) in [("auto", false), ("always", true)] {
+    let [peers @ .., server] = &mut servers;
+    for (leave, peer_count, must_wait) in [("auto", 3, false), ("always", 2, true)] {
         let annotated = json!({"metadata": {"annotations": {"convene.dev/leave": leave}}});
         kubernetes.apply(&format!("pods/{}", server.name), annotated);
         delete(&kubernetes, server);
+        // The decision goes by the Raft peers of the servers that report a leader.
+        for peer in peers.iter() {
+            peer.until("a leader and the remaining Raft peers", || {
+                peer.leader().filter(|leader| *leader != server.ip)?;
+                (peer.get("/v1/status/peers").as_array()?.len() == peer_count).then_some(())
+            });
+        }
         kubernetes.create_or_replace_pod(&server.name, server.ip);
-        start_with(server, &consul, &[], &[ACLS]);
-        server.until_leader();
+        // `init` decides as `run` does, but starts no monitor that would end the wait.
+        let command = server.consul(&consul, &["-server", ACLS]);
+        assert_eq!(init(server, &[], &command), 0);
         let is_waiting = server.data.join("convene/promotion").exists();
         assert_eq!(is_waiting, must_wait, "{leave}");
+        if !must_wait {
+            start_with(server, &consul, &[], &[ACLS]);
+            server.until_logged("Ready");
+        }
     }
 }
 
