@@ -19,6 +19,7 @@ mod disks;
 mod exposure;
 mod foreign;
 mod gossip_keys;
+mod hidden_servers;
 mod host_path;
 mod identity;
 mod join_targets;

@@ -44,6 +44,8 @@ pub struct Settings {
     pub joins: Vec<String>,
     /// Whether the server bootstraps a single-server cluster if it has no data.
     pub bootstraps_alone: bool,
+    /// `bootstrap_expect`, unless it is 0.
+    pub bootstrap_expect: Option<i64>,
     /// Whether `acl.tokens.default` is set, which applies to requests without a token.
     pub has_default_token: bool,
     /// A setting that rules out the read limit. Whether a flag has set it is not known here.
@@ -138,6 +140,7 @@ impl Settings {
                 .map(|it| if it.contains('=') { "provider=" } else { it }.to_owned())
                 .collect(),
             bootstraps_alone: config.bootstraps_alone(),
+            bootstrap_expect: config.number("bootstrap_expect").filter(|it| *it > 0),
             has_default_token: config.has_default_token(),
             read_limit_obstacle: Obstacle::in_config(config, &AgentConfig::default()),
             gossip_key: config.text("encrypt").map(KeyId::of),

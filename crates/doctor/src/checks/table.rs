@@ -3,9 +3,9 @@
 use super::check::{Check, CheckInput, CheckOutcome, Finding, OutageRelevance, Severity};
 use super::{
     Problem, agents, applications, auto_repair, backups, catalog, certificates, clients, crashes,
-    disks, exposure, foreign, host_path, identity, liveness, logs, manifests, mesh, name_collision,
-    namesake_service, pods, readiness, role_coverage, secrets, server_port, services, setup,
-    tokens, wiring, wrong_answers, zones,
+    disks, exposure, foreign, hidden_servers, host_path, identity, liveness, logs, manifests, mesh,
+    name_collision, namesake_service, pods, readiness, role_coverage, secrets, server_port,
+    services, setup, tokens, wiring, wrong_answers, zones,
 };
 use crate::cluster::slow::SETTLE_TIME;
 use crate::cluster::{View, WriteAvailability};
@@ -244,6 +244,9 @@ checks! {
          cannot detect a scale-down.";
     HeadlessService Warning Related [Services, Marker] services::headless_service,
         "The servers cannot discover each other through their Service until they are ready.";
+    HeadlessService Warning Related [Services, ContainerFiles, Agents] hidden_servers::hiding_service,
+        "The servers wait for servers outside their StatefulSet, which cannot join through a \
+         Service that routes only to ready Pods.";
     ReadinessProbe Warning NotUrgent [Marker] manifests::readiness_probe,
         "During a rollout, Kubernetes can restart a server before the previous one is a voter \
          again.",

@@ -2,6 +2,7 @@
 
 use super::faulty_views;
 use crate::checks::fixtures::*;
+use crate::checks::hidden_servers::tests::hidden_servers;
 use crate::checks::secrets::tests::cluster_with_keyrings;
 use crate::checks::server_port::tests::log_failed_vote_request;
 use crate::checks::wiring::tests::{DIAGNOSED_IN_POD, never_bootstrapped};
@@ -95,6 +96,7 @@ pub(super) fn further_faults() -> Vec<View> {
     moved.objects.data_dir = Some("/tmp".to_owned());
     views.push(moved);
     views.extend([
+        hidden_servers(),
         changed(example_cluster(3), |view| {
             log_failed_vote_request(view, "10.244.0.2")
         }),
