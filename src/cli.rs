@@ -198,7 +198,7 @@ pub struct RunArgs {
     /// Whether a server refuses reads until its log is applied
     ///
     /// Client agents then retry them on another server instead of getting wrong answers. The default
-    /// is true in Kubernetes, unless a script in the Pod reads a key and then writes it, and false
+    /// is true in Kubernetes, unless a script in the Pod both reads and writes keys, and false
     /// elsewhere.
     #[arg(
         long,

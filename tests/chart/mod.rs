@@ -7,6 +7,7 @@ mod generated;
 mod manifests;
 mod notes;
 mod other_charts;
+mod seed_scripts;
 mod upgrade;
 mod values;
 

@@ -207,6 +207,11 @@ fn validate(servers: &Servers) -> Result<(), Failure> {
              of the script runs it in a pipeline, in a subshell, in the background or before \
              other commands: end the script with `{command}`"
         ),
+        Placement::OperatorAfterExec { line, operator } => format!(
+            "the agent must be the last command of the script in the container {name}, but \
+             `{operator}` follows the command that starts in line {line}. Remove the `{operator}` \
+             and what follows it, which never runs because `exec` replaces the shell"
+        ),
         Placement::Unclear(script) if !servers.agent.form.exits_before_agent() => format!(
             "cannot put convene into the container {name} automatically. In {script}, write \
              `{command}` as the last command. Set the container's environment variable \

@@ -59,8 +59,8 @@ impl Obstacle {
         match self {
             Self::NotSupervised => "convene does not run alongside the agent",
             Self::SeedScript => {
-                "a script in the Pod reads a KV entry and then writes it, so a refused read would \
-                 make it overwrite the value"
+                "a script in the Pod appears to both read and write Consul's data, so a refused \
+                 read could make it overwrite a value"
             }
             Self::EventWatch => "a config reload would run the handler of an event watch again",
             Self::RequestLimits => "an -hcl flag sets limits.request_limits",
@@ -78,7 +78,8 @@ impl Obstacle {
             Self::SeedScript => {
                 "let that script write with `-cas -modify-index=0`, or first wait with `until \
                  consul catalog datacenters; do sleep 1; done`, and don't set \
-                 CONVENE_REFUSE_READS_UNTIL_READY to false"
+                 CONVENE_REFUSE_READS_UNTIL_READY to false. If a failed read cannot make the script \
+                 write, set that variable to true"
             }
             Self::EventWatch => "move that watch to a client agent",
             Self::RequestLimits => "move that setting to a config file",

@@ -1,8 +1,10 @@
 //! Splits a shell script into commands and words, without evaluating anything.
 
+mod nested;
 mod scanner;
 mod script;
 
+pub(crate) use nested::all_commands;
 pub use script::{Script, ScriptRewrite};
 
 use scanner::Scanner;
@@ -27,6 +29,8 @@ pub struct Command {
     pub is_redirected: bool,
     /// Whether this is the `name()` that starts the definition of a function.
     pub defines_function: bool,
+    /// The `&&` or `||` that follows the command.
+    pub list_operator: Option<&'static str>,
 }
 
 /// How a command relates to the rest of its script.
@@ -142,12 +146,6 @@ impl Command {
 /// [`Flow::Last`] if a quote or a substitution is unterminated.
 pub fn split(script: &str) -> Vec<Command> {
     Scanner::new(script).finish().commands
-}
-
-/// Returns the text of a script's here-documents, each with its closing delimiter.
-pub(crate) fn here_documents(script: &str) -> impl Iterator<Item = &str> {
-    let documents = Scanner::new(script).finish().documents;
-    documents.into_iter().filter_map(|span| script.get(span))
 }
 
 /// Blanks out a script's comments, and the words that are not [active](Command::active_words). Line

@@ -47,6 +47,8 @@ pub enum Placement {
     Unclear(String),
     /// The inline script would not pass SIGTERM on.
     NoSigterm { line: usize },
+    /// In the inline script, this `&&` or `||` follows the `exec` of the agent.
+    OperatorAfterExec { line: usize, operator: &'static str },
     /// The inline script has a quote without an end, after which it may start any agent.
     Unterminated { line: usize },
 }
@@ -142,6 +144,9 @@ impl Placement {
             ScriptRewrite::Unchanged => Some(Self::AlreadyUsesConvene),
             ScriptRewrite::Changed(text) => Some(if_changed(ScriptEdit { field, index, text })),
             ScriptRewrite::NoSigterm { line } => Some(Self::NoSigterm { line }),
+            ScriptRewrite::OperatorAfterExec { line, operator } => {
+                Some(Self::OperatorAfterExec { line, operator })
+            }
             ScriptRewrite::Unclear { line } => Some(Self::unclear_line(line)),
         }
     }
@@ -192,6 +197,7 @@ impl Placement {
             Self::AlreadyUsesConvene
             | Self::Unclear(_)
             | Self::NoSigterm { .. }
+            | Self::OperatorAfterExec { .. }
             | Self::Unterminated { .. } => {}
         }
     }

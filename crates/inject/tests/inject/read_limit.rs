@@ -209,6 +209,23 @@ fn seed_script_changes_neither_an_explicit_value_nor_existing_services() {
 }
 
 #[test]
+fn explicit_true_keeps_the_limit_and_the_services_despite_a_false_alarm() {
+    let script = "consul kv export >all.json && consul kv put backup/last now";
+    for (mut set, expected) in [
+        (plain(), (json!("false"), false, false)),
+        (
+            with_variable(VARIABLE, "true"),
+            (json!("true"), true, false),
+        ),
+    ] {
+        let containers = &mut set["spec"]["template"]["spec"]["containers"];
+        let sidecar = json!({"name": "backup", "command": ["sh", "-c", script]});
+        containers.as_array_mut().unwrap().push(sidecar);
+        assert_eq!(outcome(&set.to_string(), &Options::default()), expected);
+    }
+}
+
+#[test]
 fn service_of_unready_servers_is_named_unless_the_limit_is_off() {
     for (value, publishes, is_named) in [
         ("", true, true),

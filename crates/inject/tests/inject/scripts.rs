@@ -146,6 +146,27 @@ fn refusal_names_the_line_without_quoting_it() {
 }
 
 #[test]
+fn refusal_names_the_operator_after_exec() {
+    let set = |script: &str| stateful_set(&json!({"command": ["sh", "-c", script]})).to_string();
+    for (rest, operator) in [(" || sleep 9", "||"), (" \\\n >log && true", "&&")] {
+        let script = format!("(true) || true\nexec consul agent -server -encrypt=SECRET{rest}");
+        let failure = inject_with(&set(&script), IMAGE).unwrap_err();
+        assert_eq!(failure.reason, Reason::CommandUnclear);
+        let message = failure.message;
+        assert!(
+            message.contains(operator) && message.contains("line 2") && !message.contains("SECRET"),
+            "{message}"
+        );
+    }
+    for script in [
+        "(false) || exec consul agent -server",
+        "exec /convene/convene run -- consul agent -server || sleep 9",
+    ] {
+        assert!(inject_with(&set(script), IMAGE).is_ok(), "{script}");
+    }
+}
+
+#[test]
 fn apostrophe_is_a_quote_only_where_the_shell_takes_it_for_one() {
     for word in [
         r#""${A:-it's}""#,

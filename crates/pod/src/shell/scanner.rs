@@ -17,8 +17,10 @@ pub struct Scan {
     pub commands: Vec<Command>,
     /// The position of each comment.
     pub comments: Vec<Range<usize>>,
-    /// The position of each here-document's lines.
+    /// The position of each here-document's lines, and of each here-string.
     pub documents: Vec<Range<usize>>,
+    /// The position of the text within each outermost `$(…)`, `${…}`, `<(…)` or pair of backticks.
+    pub substitutions: Vec<Range<usize>>,
     /// Whether a quote or a substitution is still open at the end, or the nesting is too deep.
     pub is_unterminated: bool,
 }
@@ -42,6 +44,7 @@ pub struct Scanner<'a> {
     /// The delimiters of the here-documents that start on the next line.
     here_documents: Vec<String>,
     documents: Vec<Range<usize>>,
+    substitutions: Vec<Range<usize>>,
     comments: Vec<Range<usize>>,
 }
 
@@ -66,6 +69,7 @@ impl<'a> Scanner<'a> {
             commands: self.commands,
             comments: self.comments,
             documents: self.documents,
+            substitutions: self.substitutions,
             is_unterminated: self.is_unterminated,
         }
     }
@@ -97,9 +101,12 @@ impl<'a> Scanner<'a> {
                 }
                 self.current.is_redirected = true;
                 self.rest = self.rest.trim_start_matches([' ', '\t']);
+                let target_start = self.offset();
                 let target = self.word();
-                if matches!(redirection, "<<" | "<<-") {
-                    self.here_documents.push(target);
+                match redirection {
+                    "<<" | "<<-" => self.here_documents.push(target),
+                    "<<<" => self.documents.push(target_start..self.offset()),
+                    _ => {}
                 }
             } else if let Some(operator) = self.eat(&OPERATORS) {
                 if operator == ")" && self.depth > 0 && self.groups.is_empty() {
@@ -118,8 +125,11 @@ impl<'a> Scanner<'a> {
         self.end_command();
     }
 
-    fn apply_operator(&mut self, operator: &str) {
+    fn apply_operator(&mut self, operator: &'static str) {
         self.current.defines_function = operator == "()";
+        if matches!(operator, "&&" | "||") && !self.current.words.is_empty() {
+            self.current.list_operator = Some(operator);
+        }
         self.end_command();
         match operator {
             "(" => {
@@ -248,6 +258,8 @@ impl<'a> Scanner<'a> {
             .extend(comments.map(|it| start + it.start..start + it.end));
         let (skipped, rest) = self.rest.split_at(self.rest.len() - inner.rest.len());
         self.rest = rest;
+        let content = skipped.strip_suffix([')', '}', '`']).unwrap_or(skipped);
+        self.substitutions.push(start..start + content.len());
         skipped
     }
 

@@ -25,6 +25,11 @@ pub enum ScriptRewrite {
     NoSigterm {
         line: usize,
     },
+    /// This `&&` or `||` follows the command, although that has an `exec`.
+    OperatorAfterExec {
+        line: usize,
+        operator: &'static str,
+    },
     /// The script starts several agents, or starts one indirectly, for example with `eval`.
     Unclear {
         line: usize,
@@ -136,6 +141,9 @@ impl<'a> Script<'a> {
         let line = self.line(start(call));
         if call.flow != Flow::Last && !replaces_shell(call) {
             return ScriptRewrite::NoSigterm { line };
+        }
+        if let Some(operator) = call.list_operator {
+            return ScriptRewrite::OperatorAfterExec { line, operator };
         }
         if call.flow != Flow::Last || !self.runs_executable(call) {
             return ScriptRewrite::Unclear { line };

@@ -145,6 +145,7 @@ fn only_a_version_that_is_known_to_be_too_old_rules_the_limit_out() {
 #[ignore = "needs consul"]
 fn seed_script_in_the_pod_rules_out_only_the_default() {
     const SEED: &str = "consul kv get quota || consul kv put quota 10";
+    const FALSE_ALARM: &str = "consul kv export >all.json && consul kv put backup/last now";
     let (kubernetes, [mut server]) = installed("30s");
     start(&mut server, &consul_binary());
     server.until_logged("Ready");
@@ -153,7 +154,8 @@ fn seed_script_in_the_pod_rules_out_only_the_default() {
     for (script, setting, is_limited) in [
         ("consul kv get quota", "", true),
         (SEED, "", false),
-        (SEED, "true", true),
+        (FALSE_ALARM, "", false),
+        (FALSE_ALARM, "true", true),
     ] {
         server.kill();
         let sidecar = json!({"name": "defaults", "command": ["sh", "-c", script]});

@@ -1,114 +1,109 @@
-//! Recognizes a request to Consul in a simple command: a call of its CLI, or a URL of its API.
+//! Recognizes the requests to Consul in a simple command: calls of its CLI, and URLs of its API.
 
-use super::effect::Effect;
-use crate::shell::Command;
-
-/// Endpoints outside the KV store that the limit refuses. `/v1/status` and `/v1/agent` stay open.
-const LIMITED_PATHS: [&str; 3] = ["/v1/catalog/", "/v1/health/", "/v1/config/"];
 /// The options of the CLI and of the API with which a write does not replace a live value.
 const WRITE_CONDITIONS: [&str; 3] = ["cas", "acquire", "release"];
-/// How curl and wget are told to write.
-const PUT_WORDS: [&str; 6] = [
-    "PUT",
-    "-XPUT",
-    "--request=PUT",
-    "--method=PUT",
-    "-T",
-    "--upload-file",
+/// The options of curl and wget whose values are often variables, and cannot change the method.
+const VALUE_OPTIONS: [&str; 10] = [
+    "-H", "--header", "-o", "-O", "--output", "-d", "--data", "--cacert", "--cert", "--key",
 ];
 
-enum Request {
-    /// A read of a KV entry or a config entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Request {
+    /// A read of KV entries or config entries.
     Read,
-    OtherRead,
+    /// A write without a check-and-set or a lock.
     Write,
 }
 
-/// `next` is the command that follows, which may test the output.
-pub fn effect(words: &[&str], next: Option<&Command>, is_kv_url: impl Fn(&str) -> bool) -> Effect {
-    let (request, notices_refusal) = match cli_request(words) {
-        Some(request) => (Some(request), true),
-        None => (http_request(words, is_kv_url), tests_status(words, next)),
-    };
-    match request {
-        Some(Request::Write) => Effect {
-            writes: !has_write_condition(words),
-            ..Effect::default()
-        },
-        Some(read) => {
-            let effect = Effect {
-                reads: matches!(read, Request::Read),
-                notices_refusal,
-                ..Effect::default()
-            };
-            if notices_refusal && is_awaited(words, effect.reads) {
-                effect.in_loop(true, false)
-            } else {
-                effect
-            }
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Method {
+    Get,
+    Put,
+    Unclear,
+}
+
+/// Returns the requests that a command may send.
+pub fn requests(words: &[String]) -> Vec<Request> {
+    let mut requests = Vec::from_iter(cli_requests(words));
+    let method = method(words);
+    for url in words.iter().filter(|word| is_url(word)) {
+        if method != Method::Put && is_entry_url(url) {
+            requests.push(Request::Read);
         }
-        None => Effect {
-            breaks: matches!(words, ["break" | "return", ..]),
-            ..Effect::default()
-        },
+        if method != Method::Get && !url.split(['?', '&']).skip(1).any(is_write_condition) {
+            requests.push(Request::Write);
+        }
     }
+    requests
 }
 
 /// Goes by the subcommands, because a variable may stand for the program.
-fn cli_request(words: &[&str]) -> Option<Request> {
-    words.windows(2).find_map(|pair| match pair {
-        ["kv", "get"] | ["config", "read"] => Some(Request::Read),
-        ["kv", "put" | "import"] | ["config", "write"] | ["snapshot", "restore"] => {
-            Some(Request::Write)
+fn cli_requests(words: &[String]) -> impl Iterator<Item = Request> {
+    let has_condition = (words.iter().filter(|word| word.starts_with('-')))
+        .any(|flag| is_write_condition(flag.trim_start_matches('-')));
+    words.array_windows().filter_map(move |[group, action]| {
+        match (group.as_str(), action.as_str()) {
+            ("kv", "get" | "export") | ("config", "read") => Some(Request::Read),
+            ("kv", "put" | "import") | ("config", "write") | ("snapshot", "restore") => {
+                (!has_condition).then_some(Request::Write)
+            }
+            _ => None,
         }
-        ["kv", "export"]
-        | ["catalog", "datacenters" | "nodes" | "services"]
-        | ["token" | "policy", "read" | "list"] => Some(Request::OtherRead),
-        _ => None,
     })
 }
 
-fn http_request(words: &[&str], is_kv_url: impl Fn(&str) -> bool) -> Option<Request> {
-    let is_put = words.iter().any(|word| PUT_WORDS.contains(word));
-    if words.iter().any(|word| is_kv_url(word)) {
-        return Some(if is_put {
-            Request::Write
-        } else {
-            Request::Read
-        });
-    }
-    let is_limited = |word: &&str| LIMITED_PATHS.iter().any(|path| word.contains(path));
-    (!is_put && words.iter().any(is_limited)).then_some(Request::OtherRead)
+fn is_write_condition(option: &str) -> bool {
+    let (name, value) = option.split_once('=').unwrap_or((option, ""));
+    WRITE_CONDITIONS.contains(&name) && value != "false"
 }
 
-fn has_write_condition(words: &[&str]) -> bool {
-    words.iter().any(|word| {
-        let query = word.split_once('?').map_or("", |(_, query)| query);
-        let flag = word.strip_prefix('-').map(|it| it.trim_start_matches('-'));
-        let mut options = query.split('&').chain(flag);
-        options.any(|option| {
-            option
-                .split('=')
-                .next()
-                .is_some_and(|it| WRITE_CONDITIONS.contains(&it))
-        })
-    })
+fn is_url(word: &str) -> bool {
+    is_entry_url(word) || has_path(word, "/v1/snapshot")
 }
 
-/// Whether the script can tell a 429 from a success. curl's exit code shows that only with `--fail`.
-fn tests_status(words: &[&str], next: Option<&Command>) -> bool {
-    let shows_status = |word: &&str| match word.strip_prefix("--") {
-        Some(name) => name.starts_with("fail"),
-        None if word.starts_with('-') => word.contains('f'),
-        None => word.ends_with("wget") || word.contains("http_code"),
+/// Whether a word has the URL of KV entries or config entries. A variable may hold the `/v1`.
+fn is_entry_url(word: &str) -> bool {
+    let is_variable = word.starts_with('$') || word.contains("=$") && !word.starts_with('-');
+    has_path(word, "/v1/kv") || has_path(word, "/v1/config") || is_variable && word.contains("/kv/")
+}
+
+/// Whether a word has this path, and not a longer name such as `/v1/configmaps`.
+fn has_path(word: &str, path: &str) -> bool {
+    (word.split(path).skip(1)).any(|rest| !rest.starts_with(char::is_alphanumeric))
+}
+
+/// Returns the HTTP method of a command. It is clear only for curl and wget, and only if no variable
+/// can hold further options.
+fn method(words: &[String]) -> Method {
+    let is_client = |word: &String| matches!(word.rsplit('/').next(), Some("curl" | "wget"));
+    let Some(start) = words.iter().position(is_client) else {
+        return Method::Unclear;
     };
-    words.iter().any(shows_status) || next.is_some_and(|it| ["grep", "jq"].contains(&it.program()))
-}
-
-/// Whether a helper such as `wait_for`, or curl itself, repeats a read until it succeeds. The retries
-/// for a KV entry don't count, because they must give up if it does not exist.
-fn is_awaited(words: &[&str], reads_entry: bool) -> bool {
-    let program = words.first().copied().unwrap_or_default();
-    let is_retried = program.contains("retry") || words.contains(&"--retry");
-    program.contains("wait") || is_retried && !reads_entry
+    let mut method = Method::Get;
+    let mut arguments = words.iter().skip(start + 1).map(String::as_str);
+    let is_curl = words.get(start).is_some_and(|it| it.ends_with("curl"));
+    while let Some(word) = arguments.next() {
+        // Short options can be combined, as in `-sXPUT`.
+        let letters = (word.strip_prefix('-')).filter(|it| is_curl && !it.starts_with('-'));
+        let named = (letters.and_then(|it| Some(it.split_once('X')?.1)))
+            .or_else(|| word.strip_prefix("--request"))
+            .or_else(|| word.strip_prefix("--method"));
+        if let Some(rest) = named {
+            let name = Some(rest.trim_start_matches('=')).filter(|it| !it.is_empty());
+            match name.or_else(|| arguments.next()) {
+                Some("GET") => {}
+                Some("PUT") => method = Method::Put,
+                _ => return Method::Unclear,
+            }
+        } else if word == "--upload-file" || letters.is_some_and(|it| it.ends_with('T')) {
+            method = Method::Put;
+        } else if VALUE_OPTIONS.contains(&word) {
+            arguments.next();
+        } else if word.starts_with('$') && !is_url(word)
+            || letters.is_some_and(|it| it.contains(['T', 'K', '$']))
+        {
+            return Method::Unclear;
+        }
+    }
+    method
 }

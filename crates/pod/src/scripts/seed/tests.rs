@@ -1,9 +1,20 @@
 use super::*;
+use k8s_openapi::api::core::v1::PodSpec;
+use serde_json::{Value, from_value, json};
 
 const SEED: &str = "consul kv get shop/quota || consul kv put shop/quota 10";
+const WAIT: &str = "until consul catalog datacenters; do sleep 1; done";
 
 fn is_seed(script: &str) -> bool {
-    Reader::default().read(script, 0).is_seed()
+    super::is_seed(&all_commands(&["sh", "-c", script]))
+}
+
+fn has_seed(containers: &Value) -> bool {
+    let mut pod: PodSpec = from_value(json!({ "containers": containers })).unwrap();
+    let agent = json!({"name": "consul", "args": ["agent", "-server"]});
+    pod.containers.insert(0, from_value(agent).unwrap());
+    let agent = Agent::read(&pod, &pod.containers[0], &[]);
+    container_with_seed_script(&agent, Form::Run).is_some()
 }
 
 #[test]
@@ -36,62 +47,147 @@ fn read_and_then_a_write_is_found() {
 }
 
 #[test]
-fn other_uses_of_the_kv_store_are_not() {
+fn order_and_control_flow_do_not_matter() {
     for script in [
-        "consul kv get a; consul kv get b",
-        "consul kv put a 1; consul kv put a 2",
+        "for i in 1 2 3; do a=$(consul kv get a) && break; sleep 1; done\n[ \"$a\" ] || consul kv put a 1",
         "consul kv put a 1 && consul kv get a",
-        "a=$(curl -X PUT $ADDRESS/v1/kv/a); b=$(curl -X PUT $ADDRESS/v1/kv/b)",
-        "URL=$ADDRESS/v1/kv/a; curl -X PUT $URL",
         "seed() { consul kv get a || consul kv put a 1; }",
-        "consul kv export >all.json && consul kv put backup/last now",
-        "consul kv get a || consul kv put -cas -modify-index=0 a 1",
-        "curl -f $ADDRESS/v1/kv/a || curl -X PUT -d 1 \"$ADDRESS/v1/kv/a?dc=one&cas=0\"",
-        "curl $ADDRESS/v1/kv/leader; curl -X PUT $ADDRESS/v1/kv/leader?acquire=$SESSION",
-        "curl $ADDRESS/v1/kv/a --output a; curl $ADDRESS/v1/kv/a -o $OUTPUT",
-        &format!("# {SEED}"),
-        &format!("echo '{SEED}'"),
+        "wait_for consul kv get a; consul kv put a 1",
     ] {
-        assert!(!is_seed(script), "{script}");
+        assert!(is_seed(script), "{script}");
     }
 }
 
 #[test]
-fn only_a_wait_for_a_read_that_the_limit_refuses_makes_it_safe() {
-    #[rustfmt::skip]
-    let waits = [
-        ("until consul catalog datacenters; do sleep 1; done", true),
-        ("while ! consul kv get -recurse >/dev/null\ndo\n  sleep 1\ndone", true),
-        ("until curl -sf $ADDRESS/v1/catalog/nodes; do sleep 1; done", true),
-        ("until curl -s $ADDRESS/v1/health/service/consul |\n grep -q Node; do :; done", true),
-        ("while true; do consul catalog nodes && break; sleep 1; done", true),
-        ("for i in $(seq 99); do if consul catalog nodes; then break; fi; done", true),
-        ("timeout 300 sh -c 'until consul acl token read -self; do sleep 1; done'", true),
-        ("wait_for() { until \"$@\"; do sleep 1; done; }; wait_for consul kv get a", true),
-        ("ready() { consul catalog nodes; }; until ready; do sleep 1; done", true),
-        ("curl -f --retry 99 $ADDRESS/v1/catalog/nodes", true),
-        ("while [ $(curl -w %{http_code} $ADDRESS/v1/kv/a) = 429 ]; do sleep 1; done", true),
-        ("curl -f --retry 3 $ADDRESS/v1/kv/a", false),
-        ("while consul kv get lock; do sleep 1; done", false),
-        ("until curl -s $ADDRESS/v1/catalog/nodes; do sleep 1; done", false),
-        ("until curl -sf $ADDRESS/v1/status/leader | grep -q :8300; do sleep 1; done", false),
-        ("until consul members; do sleep 1; done", false),
-        ("until consul operator raft list-peers; do sleep 1; done", false),
-        ("for dc in a b; do consul catalog nodes -datacenter=$dc; done", false),
-        ("consul catalog nodes", false),
+fn each_read_needs_a_write_and_each_write_a_read() {
+    let reads = [
+        "consul kv get a",
+        "consul kv export a/",
+        "a=`consul kv export`",
+        "consul config read -kind mesh -name mesh",
+        "diff <(consul kv get a) a",
+        "read a <<<\"$(consul kv get a)\"",
+        "echo \"${A:-$(consul kv get a)}\"",
+        "curl -sf -H \"X-Consul-Token: $(cat t | tr -d x)\" ${ADDRESS}/v1/kv/a -o $OUTPUT",
+        "curl -X GET $(hostname -i):8500/v1/config/mesh/mesh",
+        "/usr/bin/wget -T 5 -qO- localhost:8500/v1/kv?recurse",
     ];
-    for (wait, is_safe) in waits {
-        assert_eq!(is_seed(&format!("{wait}\n{SEED}")), !is_safe, "{wait}");
-        assert_eq!(is_seed(&format!("({wait}; {SEED}) &")), !is_safe, "{wait}");
-        let function = format!("seed() {{ {SEED}; }}\n{wait}\nseed");
-        assert_eq!(is_seed(&function), !is_safe, "{wait}");
+    let writes = [
+        "consul kv put a 1",
+        "consul kv put -cas=false a 1",
+        "consul kv import @a.json",
+        "consul config write mesh.hcl",
+        "consul snapshot restore a.snap",
+        "sh <<<'consul kv put a 1'",
+        "su consul -c 'consul kv put a 1'",
+        "curl -sXPUT -d 1 $ADDRESS/v1/kv/a",
+        "curl -fsX PUT -d \"$VALUE\" $ADDRESS/v1/kv/cas",
+        "curl $ADDRESS/v1/config --request PUT --data @mesh.json",
+        "curl -sT a.snap $ADDRESS/v1/snapshot",
+        "curl --upload-file a $ADDRESS/v1/kv/a",
+        "wget --method=PUT --body-data=1 $ADDRESS/v1/kv/a",
+    ];
+    assert!(!is_seed(&reads.join("\n")));
+    assert!(!is_seed(&writes.join("\n")));
+    for read in reads {
+        for write in writes {
+            assert!(is_seed(&format!("{read} || {write}")), "{read} || {write}");
+        }
+    }
+}
+
+#[test]
+fn url_with_an_unclear_method_is_both() {
+    for script in [
+        "curl -X \"$1\" $ADDRESS/v1/kv/$2",
+        "curl -sX$METHOD $ADDRESS/v1/kv/a",
+        "curl \"$@\" $ADDRESS/v1/kv/a",
+        "curl -K options $ADDRESS/v1/kv/a",
+        "api /v1/config/mesh/mesh",
+        "URL=$ADDRESS/v1/kv/a",
+        "URL=$API/kv/a",
+        "python3 -c 'seed(\"http://localhost:8500/v1/kv/a\", 1)'",
+    ] {
+        assert!(is_seed(script), "{script}");
+    }
+}
+
+#[test]
+fn conditional_writes_and_other_text_do_not_count() {
+    for other in [
+        "consul kv put -cas -modify-index=0 a 1",
+        "consul kv put -acquire -session=$SESSION a",
+        "consul config write -cas -modify-index=0 mesh.hcl",
+        "curl -X PUT -d 1 \"$ADDRESS/v1/kv/a?dc=one&cas=0\"",
+        "curl -X PUT $ADDRESS/v1/kv/leader?acquire=$SESSION",
+        "api PUT /v1/kv/leader?release=$SESSION",
+        "consul snapshot save a.snap; curl $ADDRESS/v1/snapshot",
+        "curl -X PUT $ADDRESS/v1/agent/service/register",
+        "kubectl get --raw /api/v1/configmaps",
+        "consul agent -data-dir=$ROOT/kv/data",
+        &format!("# {SEED}"),
+        &format!("echo '{SEED}'"),
+    ] {
+        assert!(!is_seed(&format!("consul kv get a\n{other}")), "{other}");
+    }
+}
+
+#[test]
+fn only_the_documented_wait_exempts_a_script() {
+    for script in [
+        format!("{WAIT}\n{SEED}"),
+        format!("({WAIT}; {SEED}) >/dev/null 2>&1 &"),
+        format!("seed() {{ {SEED}; }}\n{WAIT}\nseed"),
+        format!("while true; do {WAIT}; {SEED}; done"),
+        format!("timeout 300 sh -c '{WAIT}' && {SEED}"),
+        format!("until /bin/consul catalog datacenters >/dev/null\ndo sleep 1; done; {SEED}"),
+    ] {
+        assert!(!is_seed(&script), "{script}");
+    }
+    for wait in [
+        "curl -f --retry 3 $ADDRESS/v1/kv/a",
+        "while consul kv get lock; do sleep 1; done",
+        "until curl -s $ADDRESS/v1/catalog/nodes; do sleep 1; done",
+        "until curl -sf $ADDRESS/v1/status/leader | grep -q :8300; do sleep 1; done",
+        "until consul members; do sleep 1; done",
+        "until consul operator raft list-peers; do sleep 1; done",
+        "for dc in a b; do consul catalog nodes -datacenter=$dc; done",
+        "consul catalog nodes",
+        "consul catalog datacenters",
+        "until ! consul catalog datacenters; do sleep 1; done",
+        &format!("# {WAIT}\ntrue"),
+        &format!("echo '{WAIT}'"),
+    ] {
+        assert!(is_seed(&format!("{wait}\n{SEED}")), "{wait}");
+        assert!(is_seed(&format!("({wait}; {SEED}) &")), "{wait}");
         assert!(is_seed(&format!("{SEED}\n{wait}")), "{wait}");
     }
 }
 
 #[test]
-fn endless_loop_must_wait_in_each_round() {
-    let wait = "until consul catalog datacenters; do sleep 1; done";
-    assert!(is_seed(&format!("{wait}; while true; do {SEED}; done")));
-    assert!(!is_seed(&format!("while true; do {wait}; {SEED}; done")));
+fn scripts_of_one_container_count_together() {
+    let (read, write) = (["consul", "kv", "get", "a"], ["consul", "kv", "put", "a"]);
+    let hook = json!({"postStart": {"exec": {"command": write}}});
+    assert!(has_seed(
+        &json!([{"name": "a", "command": read, "lifecycle": hook}])
+    ));
+    assert!(!has_seed(
+        &json!([{"name": "a", "command": read}, {"name": "b", "command": write}])
+    ));
+    assert!(has_seed(&json!([
+        {"name": "a", "command": ["sh", "-c", WAIT]},
+        {"name": "b", "command": ["sh", "-c", SEED]},
+    ])));
+}
+
+#[test]
+fn environment_variable_counts_only_if_a_script_uses_it() {
+    let env = json!([
+        {"name": "STORE", "value": "localhost:8500/v1/kv"},
+        {"name": "URL", "value": "$(STORE)/a"},
+    ]);
+    for (script, expected) in [("curl -f $URL || curl -T a $URL", true), ("sleep 9", false)] {
+        let containers = json!([{"name": "a", "command": ["sh", "-c", script], "env": env}]);
+        assert_eq!(has_seed(&containers), expected, "{script}");
+    }
 }
