@@ -219,12 +219,9 @@ fn scalars_that_kubectl_reads_as_strings_are_accepted() {
 #[test]
 fn integer_above_64_bits_keeps_its_spelling() {
     let limit = "limit: 100000000000000000000\n";
-    let other = format!("\n---\nkind: Quota\nmetadata: {{name: other}}\n{limit}");
-    let edited = MANIFEST.replace(
-        "kind: StatefulSet\n",
-        &format!("kind: StatefulSet\n{limit}"),
-    );
-    let output = inject(&format!("{edited}{other}")).manifest;
+    let set = serde_saphyr::to_string(&plain()).unwrap();
+    let other = "kind: Quota\nmetadata: {name: other}\n";
+    let output = inject(&format!("{set}{limit}---\n{other}{limit}")).manifest;
     assert_eq!(output.matches(limit).count(), 2, "{output}");
     assert!(output.contains("/convene/convene"));
 }

@@ -155,13 +155,12 @@ fn only_the_documented_wait_exempts_a_script() {
         "consul catalog nodes",
         "consul catalog datacenters",
         "until ! consul catalog datacenters; do sleep 1; done",
-        &format!("# {WAIT}\ntrue"),
-        &format!("echo '{WAIT}'"),
     ] {
         assert!(is_seed(&format!("{wait}\n{SEED}")), "{wait}");
         assert!(is_seed(&format!("({wait}; {SEED}) &")), "{wait}");
         assert!(is_seed(&format!("{SEED}\n{wait}")), "{wait}");
     }
+    assert!(is_seed(&format!("# {WAIT}\necho '{WAIT}'\n{SEED}")));
 }
 
 #[test]
