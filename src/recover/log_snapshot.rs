@@ -13,6 +13,10 @@
 //! The temporary agent does not load the user's config files. The most recently registered proxies
 //! therefore get virtual IPs from the default range until they register again, and always IPv4 ones
 //! on servers without convene. Consul Enterprise needs its license in an environment variable.
+//!
+//! Raft orders snapshots of the same index by the time in their names. If an earlier snapshot covers
+//! the whole log and its time is still in the future, Raft loads that one with its old voters, as
+//! after any `peers.json` recovery.
 
 use crate::lifecycle::cluster::peers_json::{self, SNAPSHOTS};
 use crate::lifecycle::context::Context;
