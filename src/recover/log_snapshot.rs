@@ -13,10 +13,6 @@
 //! The temporary agent does not load the user's config files. The most recently registered proxies
 //! therefore get virtual IPs from the default range until they register again, and always IPv4 ones
 //! on servers without convene. Consul Enterprise needs its license in an environment variable.
-//!
-//! Raft orders snapshots of the same index by the time in their names. If an earlier snapshot covers
-//! the whole log and its time is still in the future, Raft loads that one with its old voters, as
-//! after any `peers.json` recovery.
 
 use crate::lifecycle::cluster::peers_json::{self, SNAPSHOTS};
 use crate::lifecycle::context::Context;
@@ -129,18 +125,20 @@ impl<'a> LogSnapshot<'a> {
         } else {
             peers_json::write_peers(&copy, peers)?;
         }
-        let earlier_snapshots = copy.entries(SNAPSHOTS)?;
+        let earlier_snapshot = peers_json::last_snapshot(&copy)?;
         let command = agent_command(consul, &copy).map_err(snapshot_failure)?;
         if let RecoveryOutcome::Failed(code) =
             apply_peers_json(&[], &command, &copy, config).await?
         {
             return Err(snapshot_failure(format!("Consul exited with code {code}")));
         }
-        // The time in a snapshot's name does not identify the new one, because a clock can be wrong.
-        let name = (copy.entries(SNAPSHOTS)?.into_iter())
-            .find(|name| !earlier_snapshots.contains(name))
-            .ok_or_else(|| snapshot_failure("Consul wrote no snapshot"))?;
-        snapshot.directory = Some(format!("{SNAPSHOTS}/{name}"));
+        snapshot.directory = peers_json::last_snapshot(&copy)?;
+        // The real recovery would then be ignored in the same way.
+        if snapshot.directory == earlier_snapshot {
+            return Err(snapshot_failure(
+                "Consul wrote none, or prefers an earlier one with a time in the future",
+            ));
+        }
         Ok(snapshot)
     }
 

@@ -49,13 +49,15 @@ pub fn exists(data: &DataDir) -> Result<bool, Error> {
     Ok(data.read(PEERS_JSON)?.is_some())
 }
 
-/// Returns the directory of the most recently written snapshot.
+/// Returns the directory of the snapshot that Raft loads. Its name is `TERM-INDEX-MILLISECONDS`, and
+/// the time only breaks a tie, because a clock can be wrong.
 pub fn last_snapshot(data: &DataDir) -> Result<Option<String>, Error> {
-    let timestamp_of = |name: &str| name.rsplit('-').next()?.parse::<u64>().ok();
+    let rank_of =
+        |name: &str| -> Option<Vec<u64>> { name.split('-').map(|it| it.parse().ok()).collect() };
     Ok(data
         .entries(SNAPSHOTS)?
         .into_iter()
-        .filter_map(|name| Some((timestamp_of(&name)?, name)))
+        .filter_map(|name| Some((rank_of(&name)?, name)))
         .max()
         .map(|(_, name)| format!("{SNAPSHOTS}/{name}")))
 }

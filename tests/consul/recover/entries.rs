@@ -114,6 +114,18 @@ impl RecoveryCluster {
         snapshots.iter().any(|it| it.join("for-recovery").exists())
     }
 
+    /// Gives the first server's snapshots a time in the future.
+    fn postdate_snapshots(&self) {
+        for snapshot in self.files("raft/snapshots") {
+            let mut meta: serde_json::Value =
+                serde_json::from_slice(&fs::read(snapshot.join("meta.json")).unwrap()).unwrap();
+            let name = format!("{}0", meta["ID"].as_str().unwrap());
+            meta["ID"] = json!(name);
+            fs::write(snapshot.join("meta.json"), meta.to_string()).unwrap();
+            fs::rename(&snapshot, snapshot.with_file_name(name)).unwrap();
+        }
+    }
+
     /// Sets the first server's PATH to a directory that holds only `program`, named `consul`.
     fn set_consul_on_path(&mut self, program: Option<&Path>) {
         let directory = self.servers[0].file("bin");
@@ -203,19 +215,35 @@ fn earlier_snapshot_from_a_clock_that_was_ahead_is_not_mistaken_for_the_new_one(
     });
     cluster.lose_quorum();
     cluster.servers[0].kill();
-    for snapshot in cluster.files("raft/snapshots") {
-        let mut meta: serde_json::Value =
-            serde_json::from_slice(&fs::read(snapshot.join("meta.json")).unwrap()).unwrap();
-        let name = format!("{}0", meta["ID"].as_str().unwrap());
-        meta["ID"] = json!(name);
-        fs::write(snapshot.join("meta.json"), meta.to_string()).unwrap();
-        fs::rename(&snapshot, snapshot.with_file_name(name)).unwrap();
-    }
+    cluster.postdate_snapshots();
     cluster.set_consul_on_path(Some(&cluster.consul.clone()));
     cluster.recover();
     assert!(cluster.has_recovery_snapshot());
     cluster.start(0);
     cluster.assert_no_data_lost();
+    assert_eq!(cluster.servers[0].count("RecoveryDropsEntries"), 0);
+}
+
+/// Raft would load that snapshot with its old voters, instead of the recovery's.
+#[test]
+#[ignore = "needs consul"]
+fn recovery_changes_nothing_if_a_snapshot_from_the_future_covers_the_whole_log() {
+    let mut cluster = RecoveryCluster::without_quorum(StartMode::Init);
+    cluster.servers[0].kill();
+    cluster.set_consul_on_path(Some(&cluster.consul.clone()));
+    // A first recovery provides a snapshot of the whole log.
+    cluster.recover();
+    let peers_json = cluster.servers[0].data.join("raft/peers.json");
+    fs::remove_file(&peers_json).unwrap();
+    for snapshot in cluster.files("raft/snapshots") {
+        fs::remove_file(snapshot.join("for-recovery")).unwrap();
+    }
+    cluster.postdate_snapshots();
+    let [first, second, third] = &cluster.servers;
+    let lost = format!("--lost={},{}", second.ip, third.ip);
+    let code = convene_report::Reason::RecoveryDropsEntries.exit_code() as i32;
+    assert_eq!(recover(first, &["--yes", &lost]), (code, vec![]));
+    assert!(!peers_json.exists() && !cluster.has_recovery_snapshot());
 }
 
 #[test]
