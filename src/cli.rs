@@ -214,12 +214,13 @@ pub struct RunArgs {
     /// Whether a restarting server withdraws from the clients
     ///
     /// Client agents then stop using the server before it stops, and the leader keeps its locks
-    /// for longer while it is down.
+    /// for longer while it is down. The other members list it as failed, so leave this off if a
+    /// job runs `consul force-leave` on failed members. convene's chart turns it on.
     #[arg(
         long,
         env = "CONVENE_WITHDRAW",
         value_name = "BOOL",
-        default_value = "true",
+        default_value = "false",
         action = ArgAction::Set,
         value_parser = values::boolean,
         help_heading = "Shutdown"

@@ -104,6 +104,9 @@ spec:
             # Keep this equal to terminationGracePeriodSeconds. convene falls back on it if it
             # cannot read its Pod.
             - {name: CONVENE_GRACE_PERIOD, value: 120s}
+            # Moves the client agents off a restarting server. Set this to "false" if a job runs
+            # `consul force-leave` on failed members.
+            - {name: CONVENE_WITHDRAW, value: "true"}
           # If the agent fails, `kubectl describe pod` shows the tail of its log.
           terminationMessagePolicy: FallbackToLogsOnError
           livenessProbe: {httpGet: {path: /live, port: 8510}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}

@@ -124,6 +124,13 @@ spec:
             # Keep this equal to terminationGracePeriodSeconds. convene falls back on it if it
             # cannot read its Pod.
             - {name: CONVENE_GRACE_PERIOD, value: {{ $gracePeriod }}s}
+            {{- $extraNames := list }}
+            {{- range .Values.extraEnvVars }}{{ $extraNames = append $extraNames .name }}{{ end }}
+            {{- if not (has "CONVENE_WITHDRAW" $extraNames) }}
+            # Moves the client agents off a restarting server. Set this to "false" if a job runs
+            # `consul force-leave` on failed members.
+            - {name: CONVENE_WITHDRAW, value: "true"}
+            {{- end }}
             {{- if not .Values.autoRepair.enabled }}
             - {name: CONVENE_AUTO_REPAIR, value: "false"}
             {{- end }}

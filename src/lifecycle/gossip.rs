@@ -3,7 +3,7 @@
 
 use crate::lifecycle::context::Context;
 use crate::lifecycle::observe::port::any_accepts;
-use convene_consul::gossip::{self, Encryption, GossipMember, KEYRING};
+use convene_consul::gossip::{self, Encryption, GossipMember, GossipState, KEYRING};
 use convene_report::Reason;
 use convene_rules::gossip::suspects;
 use futures_util::future::join_all;
@@ -31,12 +31,21 @@ pub async fn members(context: &Context, agent: SocketAddr) -> Option<Vec<convene
     )
 }
 
-/// Calls [`gossip::exchange`] with connect and response timeouts.
+/// Like [`exchange_state`], but returns only memberlist's members.
 pub async fn exchange(
     agent: SocketAddr,
     encryption: &Encryption,
     updates: &[GossipMember],
 ) -> Result<Vec<GossipMember>, gossip::Error> {
+    Ok(exchange_state(agent, encryption, updates).await?.members)
+}
+
+/// Calls [`gossip::exchange`] with connect and response timeouts.
+pub async fn exchange_state(
+    agent: SocketAddr,
+    encryption: &Encryption,
+    updates: &[GossipMember],
+) -> Result<GossipState, gossip::Error> {
     let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(agent))
         .await
         .map_err(io::Error::from)??;

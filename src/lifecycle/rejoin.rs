@@ -4,6 +4,10 @@
 //! gossip pools. `convene run` detects such a split while it supervises the agent. With `convene
 //! init` or `convene run --exec`, nothing supervises the agent, so the readiness probe detects it.
 
+mod pruned;
+
+pub use pruned::announce_left_if_pruned;
+
 use super::peers::Search;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::observe::is_leaving;
@@ -25,18 +29,34 @@ const TOKEN_TEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs discovery once, joins the servers that are running, and returns the discovery result.
 pub async fn join_running_servers(context: &Context) -> Discovery {
-    let config = &context.config;
+    let discovery = discover(context).await;
+    join_running(context, &discovery).await;
+    discovery
+}
+
+/// Like [`join_running_servers`], but also gets a pruned server back in. Not for a shutdown.
+pub async fn rejoin_running_servers(context: &Context) {
+    let discovery = discover(context).await;
+    announce_left_if_pruned(context, &discovery).await;
+    join_running(context, &discovery).await;
+}
+
+async fn discover(context: &Context) -> Discovery {
     let own_ips = context.own_addresses();
     let mut discovery = Search::new(context)
         .with_state(Some(&context.state()))
         .discover_with_timeout(&own_ips, PEER_TIMEOUT)
         .await;
     exclude_other_clusters(context, &mut discovery).await;
+    discovery
+}
+
+async fn join_running(context: &Context, discovery: &Discovery) {
     let addresses: Vec<String> = discovery
         .peers
         .iter()
         .filter(|peer| peer.is_running())
-        .filter_map(|peer| peer.join_address(config.serf_port()))
+        .filter_map(|peer| peer.join_address(context.config.serf_port()))
         .collect();
     if !addresses.is_empty() && !is_leaving(&context.consul).await {
         join_all(
@@ -46,7 +66,6 @@ pub async fn join_running_servers(context: &Context) -> Discovery {
         )
         .await;
     }
-    discovery
 }
 
 /// Marks the peers that this server [must not join](convene_rules::monitor::rejoin) as foreign.

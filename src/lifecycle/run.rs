@@ -213,7 +213,7 @@ async fn run_once(
     // The monitor's future is dropped at the end of this statement. That must happen before
     // the shutdown starts, because the two share a worker.
     let outcome = supervisor
-        .supervise(pin!(until_restart_is_due(monitor)))
+        .supervise(pin!(until_restart_is_due(monitor, options)))
         .await;
     match outcome {
         SuperviseOutcome::Done(cause) => {
@@ -230,13 +230,15 @@ async fn run_once(
 
 /// Runs the monitor and the [version check](version). Also runs the [open query](open_query) on a
 /// client, and the [`refutation`] on a server.
-async fn until_restart_is_due(monitor: &Monitor) -> RestartCause {
+async fn until_restart_is_due(monitor: &Monitor, options: &RunOptions) -> RestartCause {
     let context = &monitor.context;
     let is_client = context.config.is_client();
     let refutation = async {
         let worker = monitor.worker.concurrent();
-        let work =
-            async |context: &Context| refutation::join_servers_after_withdrawal(context).await;
+        let may_withdraw = options.shutdown.may_withdraw;
+        let work = async move |context: &Context| {
+            refutation::join_servers_after_withdrawal(context, may_withdraw).await
+        };
         worker.run(work).await;
         pending::<Infallible>().await
     };

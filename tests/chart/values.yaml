@@ -245,8 +245,19 @@ cases:
     expected: server
   - values: {extraEnvVars: [{name: A, value: b}]}
     object: StatefulSet consul-server
-    field: /spec/template/spec/containers/0/env/5
+    field: /spec/template/spec/containers/0/env/6
     expected: {name: A, value: b}
+  - values: {extraEnvVars: [{name: A, value: CONVENE_WITHDRAW}]}
+    object: StatefulSet consul-server
+    field: /spec/template/spec/containers/0/env/3
+    expected: {name: CONVENE_WITHDRAW, value: "true"}
+  - values: {secure: false, extraEnvVars: [{name: CONVENE_WITHDRAW, value: "false"}]}
+    object: StatefulSet consul-server
+    field: /spec/template/spec/containers/0/env
+    expected:
+      - {name: CONVENE_PROBE_PORT, value: "8510"}
+      - {name: CONVENE_GRACE_PERIOD, value: 120s}
+      - {name: CONVENE_WITHDRAW, value: "false"}
   - values: {extraVolumes: [{name: certificates, secret: {secretName: a}}]}
     object: StatefulSet consul-server
     field: /spec/template/spec/volumes/3
@@ -506,7 +517,7 @@ cases:
     expected: '-hcl=telemetry { dogstatsd_addr = "$(HOST_IP):8125" }'
   - values: {autoRepair: {enabled: false}}
     object: StatefulSet consul-server
-    field: /spec/template/spec/containers/0/env/3
+    field: /spec/template/spec/containers/0/env/4
     expected: {name: CONVENE_AUTO_REPAIR, value: "false"}
   - values: {autoRepair: {enabled: false}, client: {enabled: true}}
     object: DaemonSet consul-client
@@ -514,7 +525,7 @@ cases:
     expected: {name: CONVENE_AUTO_REPAIR, value: "false"}
   - values: {client: {enabled: true}, extraEnvVars: [{name: CONVENE_REFUSE_READS_UNTIL_READY, value: "false"}]}
     object: StatefulSet consul-server
-    field: /spec/template/spec/containers/0/env/5
+    field: /spec/template/spec/containers/0/env/6
     expected: {name: CONVENE_REFUSE_READS_UNTIL_READY, value: "false"}
   - values: {fastFailover: {enabled: true}}
     object: Role consul-server-failover

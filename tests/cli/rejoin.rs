@@ -1,6 +1,8 @@
 //! Tests which peers a server finds and joins: at its start if the StatefulSet is unreadable, and
 //! while it has no leader.
 
+pub mod pruned;
+
 use super::recover::{leaderless, recovered, serve_leader, three_stopped_servers, write_snapshot};
 use serde_json::{Value, json};
 use std::fs;

@@ -4,6 +4,7 @@
 mod ownership;
 mod revert;
 
+use super::rejoin::pruned::serve_pruning_leader;
 use serde_json::{Value, json};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -147,6 +148,27 @@ fn stalled_leader_stops_unless_it_is_restoring_a_snapshot_or_must_leave() {
     assert_eq!(stalled.server.count("Restarting"), 1);
     restoring.assert_waits();
     scaled_down.assert_waits();
+}
+
+#[test]
+fn pruned_server_announces_no_leave_when_it_joins_during_its_shutdown() {
+    let (mut pod, peer) = (
+        TerminatingLeader::new(&[], 9),
+        LocalServer::new(SIBLINGS[0]),
+    );
+    let state = json!({"server": true, "advertise": pod.server.ip, "node_name": NAME});
+    write_file(&pod.server, "convene/state.json", state.to_string());
+    let exchanges = serve_pruning_leader(&peer, &pod.server);
+    pod.kubernetes.create_or_replace_pod(&peer.name, peer.ip);
+    scale(&pod.kubernetes, 1);
+    pod.start_hook();
+    // The mock agent fails each join, which is logged.
+    let address = json!(format!("{}:8301", peer.ip));
+    pod.server.until("a join", || {
+        let mut log = pod.server.log().into_iter();
+        log.find(|line| line["address"] == address && line["error"].is_string())
+    });
+    assert_eq!(exchanges.try_iter().count(), 0);
 }
 
 #[test]

@@ -20,7 +20,8 @@
 //! | | `fsm_pending` counts queued batches of up to 64 entries | `Stats` in raft's `api.go`, `processLogs` in `raft.go` |
 //! | | a candidate can report a leader after a transfer | `appendEntries` in `raft.go` |
 //! | `agent/self`, other fields | `NodeName`, `NodeID`, `Server`, `LeaveOnTerm`, `SkipLeaveOnInt`, `RPCBindAddr`, `Member` | `gossip::members_report_joins_failures_and_leaves` |
-//! | | the stat `agent.services` | `server_fails_as_without_convene_if_it_has_a_service_or_the_flag_is_off` |
+//! | | the stat `agent.services` | `server_fails_as_without_convene_if_it_has_a_service_or_the_flag_is_unset` |
+//! | | `GossipLANSuspicionMult` | `server_fails_as_without_convene_if_its_suspicion_would_be_too_long` |
 //! | | `ACLsEnabled` | `acls::acls_deny_some_requests_and_filter_others` |
 //! | config files and flags | every spelling of a setting, and their precedence | `config::every_spelling_is_read_as_consul_reads_it` |
 //! | | an empty list or `-config-format` has no effect, and paths are not trimmed | `config::empty_values_and_white_space_are_read_as_consul_reads_them` |
@@ -41,6 +42,7 @@
 //! | gossip port | a member is alive, suspect, dead or left | the tests in `run/new_address.rs` |
 //! | | older news is ignored, an unconfirmed suspicion lasts longest, an agent refutes both | `withdrawal::leader_keeps_a_suspect_that_the_others_list_as_left` |
 //! | | a client drops a server that has left, but keeps its dead connection | `withdrawal::client_drops_a_server_that_has_left_but_keeps_its_connection` |
+//! | | Serf's members; a pruned one returns only after "left"; the Raft name `(unknown)` | the tests in `run/withdrawal/pruned.rs` |
 //! | `agent/join` | differing or missing gossip keys | `gossip::rejected_agents_report_the_cause` |
 //! | | Serf has shut down | `gossip::members_report_joins_failures_and_leaves` |
 //! | autopilot | `CleanupDeadServers` | `raft::server_reports_its_raft_state` |
@@ -113,7 +115,7 @@ fn push_pull(
             let stream = tokio::net::TcpStream::connect((agent.ip, 8301))
                 .await
                 .ok()?;
-            exchange(stream, encryption, updates).await.ok()
+            Some(exchange(stream, encryption, updates).await.ok()?.members)
         })
     })
 }

@@ -11,9 +11,10 @@ use crate::ip_from_octets;
 use aws_lc_rs::aead::{
     AES_128_GCM, AES_192_GCM, AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey,
 };
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -27,6 +28,8 @@ const PUSH_PULL: u8 = 6;
 const COMPRESSED: u8 = 9;
 const ENCRYPTED: u8 = 10;
 const ERROR_RESPONSE: u8 = 13;
+/// Serf's message type for the state that it appends to a push/pull message.
+const SERF_PUSH_PULL: u8 = 2;
 /// The encryption format: AES-GCM without padding.
 const ENCRYPTION_VERSION: u8 = 1;
 /// The length of an encrypted message's header (type and length), which precedes the version byte.
@@ -35,7 +38,8 @@ const ENCRYPTED_HEADER_LEN: usize = 5;
 const TAGS_MAGIC: u8 = 255;
 /// The maximum size of a response, both before and after decompression. Matches memberlist's limit.
 const MAX_RESPONSE_SIZE: usize = 20 << 20;
-/// The maximum nesting depth of a response. memberlist's messages need two levels.
+/// The maximum nesting depth of a response. memberlist's messages need two levels, and Serf's
+/// state needs five.
 const MAX_DEPTH: usize = 8;
 
 #[derive(Debug, thiserror::Error)]
@@ -80,6 +84,16 @@ pub enum MemberState {
     Left = 3,
 }
 
+/// An agent's view of the pool, in both layers of gossip.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GossipState {
+    /// The members in memberlist, the layer that detects failures.
+    pub members: Vec<GossipMember>,
+    /// The names of the members in Serf, the layer that Consul acts on, whatever their status.
+    /// `None` if the response has no readable Serf state.
+    pub serf_names: Option<BTreeSet<String>>,
+}
+
 /// An agent's gossip encryption config.
 #[derive(Default)]
 pub struct Encryption {
@@ -91,13 +105,21 @@ pub struct Encryption {
     pub accepts_plain: bool,
 }
 
-/// The header of a push/pull message. It is followed by `nodes` encoded members.
+/// The header of a push/pull message. It is followed by `nodes` encoded members, and then by
+/// Serf's state.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Header {
     nodes: usize,
     user_state_len: usize,
     join: bool,
+}
+
+/// The part of Serf's state that has a key for each member (`messagePushPull` in Serf 0.10.2).
+#[derive(Deserialize)]
+struct SerfState {
+    #[serde(rename = "StatusLTimes")]
+    status_times: BTreeMap<String, IgnoredAny>,
 }
 
 #[derive(Deserialize)]
@@ -126,14 +148,14 @@ struct Tags {
     port: Option<String>,
 }
 
-/// Pushes `updates` to an agent, which gossips them to the pool, and returns the agent's member
-/// list from before the updates. Reads until the agent closes the connection, which it does once it
-/// has applied the updates. The caller must set a timeout.
+/// Pushes `updates` to an agent, which gossips them to the pool, and returns the agent's state from
+/// before the updates. Reads until the agent closes the connection, which it does once it has
+/// applied the updates. The caller must set a timeout.
 pub async fn exchange(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     encryption: &Encryption,
     updates: &[GossipMember],
-) -> Result<Vec<GossipMember>, Error> {
+) -> Result<GossipState, Error> {
     let message = encryption.seal(encode_members(updates)?)?;
     stream.write_all(&message).await?;
     let mut response = Vec::new();
@@ -144,7 +166,7 @@ pub async fn exchange(
     if response.len() > MAX_RESPONSE_SIZE {
         return Err(Error::TooLarge);
     }
-    decode_members(&decompress(encryption.open(response)?)?)
+    decode_state(&decompress(encryption.open(response)?)?)
 }
 
 /// Returns the UDP packet that tells an agent that the member `name` has left.
@@ -180,14 +202,24 @@ fn encode_members(members: &[GossipMember]) -> io::Result<Vec<u8>> {
     Ok(message)
 }
 
-fn decode_members(message: &[u8]) -> Result<Vec<GossipMember>, Error> {
+fn decode_state(message: &[u8]) -> Result<GossipState, Error> {
     let mut rest = match message {
         [PUSH_PULL, rest @ ..] => rest,
         [ERROR_RESPONSE, ..] => return Err(Error::Refused),
         _ => return Err(Error::Malformed),
     };
     let header: Header = decode(&mut rest)?;
-    (0..header.nodes).map(|_| decode(&mut rest)).collect()
+    let members = (0..header.nodes)
+        .map(|_| decode(&mut rest))
+        .collect::<Result<_, _>>()?;
+    let serf_names = rest
+        .strip_prefix(&[SERF_PUSH_PULL])
+        .and_then(|mut encoded| decode::<SerfState>(&mut encoded).ok())
+        .map(|serf| serf.status_times.into_keys().collect());
+    Ok(GossipState {
+        members,
+        serf_names,
+    })
 }
 
 /// Decodes one MessagePack value and advances `bytes` past it.

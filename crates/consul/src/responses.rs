@@ -96,6 +96,9 @@ pub struct DebugConfig {
     /// `None` if this version of Consul does not report it.
     #[serde(rename = "ACLsEnabled")]
     pub acls_enabled: Option<bool>,
+    /// `gossip_lan.suspicion_mult`.
+    #[serde(rename = "GossipLANSuspicionMult")]
+    pub suspicion_mult: Option<u32>,
     pub leave_on_term: bool,
     pub skip_leave_on_int: bool,
     /// The bind address of the server RPC port, such as `tcp://0.0.0.0:8300`.

@@ -89,6 +89,9 @@ reasons! {
     /// previous agent had stopped without leaving the cluster. The peers now accept the new address
     /// immediately.
     OldAddressLeft => Success,
+    /// `consul force-leave -prune` had erased this running server from the leader's members, so the
+    /// leader ignored its joins. convene marked it as `left` there, so that it can join again.
+    PrunedMemberLeft => Success,
     /// The gossip member at this server's old address is still listed, because convene could not
     /// mark it as `left`. The agent starts at its new address anyway. To do: Wait a minute. If the
     /// server is still not a voter, look for a second agent with the same name, such as one that
@@ -244,6 +247,11 @@ reasons! {
     /// The server is not a voter, or the leader lists it with a different address. To do: Wait. A
     /// server becomes a voter 10 to 25 s after it joins, unless it is a read replica.
     NotAVoter => Negative,
+    /// The server is a voter, but the leader no longer lists it as a member, as after `consul
+    /// force-leave -prune`. To do: Wait while `convene run` rejoins it. If a job prunes failed
+    /// members, make it skip the servers, or turn off [the
+    /// withdrawal](servers.md#withdrawal-from-the-clients).
+    ServerPruned => Negative,
     /// The server has not applied the leader's log yet, so stale reads from it would miss data. To
     /// do: Wait.
     NotCaughtUp => Negative,

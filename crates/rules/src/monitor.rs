@@ -7,7 +7,7 @@
 //! | action | trigger | part of auto-repair |
 //! |---|---|---|
 //! | Remove a server from its Services | It is unready for 30 s, is cut off from a working majority, or has a stalled Raft log. | no |
-//! | Rejoin a server or a client | It has lost contact with the cluster. | no |
+//! | Rejoin a server or a client | It has lost contact with the cluster, or `consul force-leave -prune` has erased the server from the leader's members. | no |
 //! | Turn off autopilot's `cleanup_dead_servers` | A server with a stable address is ready. | no |
 //! | Remove a Raft peer | Its server was scaled down without leaving. | no |
 //! | Reload a server's config, so that it accepts reads | It has applied its log since its start, or convene has been unable to tell for 30 s. | no |
@@ -31,6 +31,7 @@ pub mod certificate;
 pub mod check_error;
 pub mod failover;
 pub mod polling;
+pub mod pruned;
 pub mod read_limit;
 pub mod readiness;
 pub mod rejoin;
@@ -365,10 +366,14 @@ pub fn starved_follower(state: &MonitorState) -> Option<SocketAddr> {
 /// s after that member failed. From then on a join updates the peers immediately, whereas waiting
 /// for gossip to spread the change can take another minute. The server therefore joins repeatedly
 /// until it is ready.
+///
+/// So does a [`pruned`] voter, even if it has been ready: the leader erases it seconds after the
+/// request, and another server that has erased it may become the leader much later.
 fn must_announce_address(state: &MonitorState) -> bool {
-    state.voter.may_be_unlisted()
+    let voter = &state.voter;
+    let is_unlisted_since_start = voter.may_be_unlisted() && !voter.is_readiness_recorded();
+    (is_unlisted_since_start || voter.is_pruned())
         && state.agent.has_leader()
-        && !state.voter.is_readiness_recorded()
         && state.now() >= OUTAGE_TOLERANCE
 }
 

@@ -9,7 +9,7 @@ use crate::lifecycle::cluster::marker;
 use crate::lifecycle::context::Context;
 use crate::lifecycle::observe::{classify_leader_result, is_leaving};
 use crate::lifecycle::peers::{Search, hints};
-use crate::lifecycle::rejoin::{exclude_other_clusters, join};
+use crate::lifecycle::rejoin::{announce_left_if_pruned, exclude_other_clusters, join};
 use crate::lifecycle::wiring;
 use convene_consul::quorum::bootstrap_expect;
 use convene_kubernetes::stateful_set::ordinals;
@@ -70,6 +70,7 @@ impl Monitor {
         if next_step == AfterSearch::Wait || is_leaving(&context.consul).await {
             return self.state().record_search(cluster_has_leader, false);
         }
+        announce_left_if_pruned(context, &discovery).await;
         let addresses = discovery.join_addresses(config.serf_port());
         let mut has_joined = false;
         // Join every address instead of stopping at the first success, which may come from a

@@ -8,7 +8,7 @@ use crate::lifecycle::context::Context;
 use crate::lifecycle::observe::{port, replicas, temp_snapshot};
 use crate::lifecycle::own_pod::PodStatus;
 use crate::lifecycle::peers::service_by_api;
-use crate::lifecycle::rejoin::join_running_servers;
+use crate::lifecycle::rejoin::rejoin_running_servers;
 use crate::lifecycle::wiring;
 use crate::settings::Advertise;
 use crate::volume::START_NOW;
@@ -84,7 +84,7 @@ impl Monitor {
                     .voter
                     .record_disable_cleanup_attempt(is_token_unknown);
             }
-            Task::AnnounceAddress => drop(concurrent.run(join_running_servers).await),
+            Task::AnnounceAddress => concurrent.run(rejoin_running_servers).await,
             Task::Search => {
                 concurrent
                     .run(async move |context| this.search(context).await)

@@ -8,6 +8,7 @@ use convene_consul::{AgentClient, AgentSelf, Error, RaftServer};
 use convene_report::{Failure, Reason};
 use convene_rules::monitor::check_error::{VoterCheckError, failed};
 use convene_rules::monitor::readiness::check_entry;
+use convene_rules::stop::withdrawal::has_withdrawn;
 use convene_rules::volume::PersistedState;
 use std::net::{IpAddr, SocketAddr};
 
@@ -132,7 +133,7 @@ async fn check_membership(
                 Some(agent_self) => server.id == agent_self.config.node_id,
                 None => state.node_name.as_ref() == Some(&server.node),
             });
-            let summary = check_entry(own_entry, own_ip)?;
+            let summary = check_entry(own_entry, own_ip, has_withdrawn(state))?;
             if let Some(data) = data {
                 promotion::record_vote(data);
             }

@@ -8,22 +8,24 @@ use crate::lifecycle::context::Context;
 use crate::lifecycle::rejoin::join;
 use crate::lifecycle::start::old_address::announce_after_start;
 use convene_consul::{AgentClient, AgentSelf, Member};
-use convene_rules::stop::withdrawal::STEP_NAME;
+use convene_rules::stop::withdrawal::has_withdrawn;
 use futures_util::future::join_all;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How long the agent may take to find the other servers. The suspicion lasts up to 100 s with
-/// `locks`, and three times as long in a pool of 1,000 members.
+/// How long the agent may take to find the other servers. With the default probe interval, no
+/// withdrawal causes a longer suspicion.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Joins each live server once, if the last restart had a withdrawal. The leader is among them, and
-/// may take 10 s to contact this server.
-pub(super) async fn join_servers_after_withdrawal(context: &Context) {
+/// Joins each live server once, if the last restart may have had a withdrawal. The leader is among
+/// them, and may take 10 s to contact this server.
+pub(super) async fn join_servers_after_withdrawal(context: &Context, may_withdraw: bool) {
     let state = context.state();
-    if !state.last_restart.contains_key(STEP_NAME) {
+    // Neither is enough alone: a full volume cannot record the withdrawal, and the previous Pod may
+    // have had the flag, or a version that withdraws by default.
+    if !may_withdraw && !has_withdrawn(&state) {
         return;
     }
     let Ok((agent, servers)) = timeout(TIMEOUT, until_joined(&context.consul)).await else {

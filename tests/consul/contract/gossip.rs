@@ -85,7 +85,7 @@ fn assert_server_leaves(server: &LocalServer) {
             let stream = TcpStream::connect((server.ip, 8302)).await.unwrap();
             let gossiped = exchange(stream, &Encryption::default(), &[]).await;
             let [listed] = agent.wan_members().await?.try_into().unwrap();
-            Ok(gossiped.is_ok_and(|members| members[0].state == state)
+            Ok(gossiped.is_ok_and(|it| it.members[0].state == state)
                 && listed.has_left() == (state == MemberState::Left))
         });
     };

@@ -27,6 +27,7 @@ async fn fail_another_member_at(leader: &LocalServer, server: &LocalServer) {
         exchange(stream, &Encryption::default(), updates)
             .await
             .unwrap()
+            .members
     };
     let mut members = push_pull(&[]).await.into_iter();
     let mut other = members.find(|member| member.name == leader.name).unwrap();

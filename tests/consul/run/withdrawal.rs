@@ -1,5 +1,7 @@
 //! Tests that a restarting server withdraws from plain clients, and keeps its sessions.
 
+mod pruned;
+
 use super::new_address::{NEW_KEY, OLD_KEY};
 use super::pods::{FAILED, TOKEN, status};
 use crate::consul::contract::gossip_entry;
@@ -16,9 +18,10 @@ use support::local_cluster::{
 use support::server::{LocalServer, new_ip};
 
 const ALIVE: u8 = 1;
-/// The servers never end a suspicion themselves, so a slow machine cannot cost a session. The
-/// clients' timeout still applies to a server that has not withdrawn.
-const PATIENT: &str = "-hcl=gossip_lan { suspicion_mult = 1000 }";
+const LAST: &str = "consul-server-2";
+/// The longest suspicion that allows a withdrawal, so that a slow machine cannot cost a session.
+/// The clients' timeout still applies to a server that has not withdrawn.
+const PATIENT: &str = "-hcl=gossip_lan { suspicion_mult = 300 }";
 
 /// As in a large pool, the leader does not probe the server that it suspects.
 const QUIET_GOSSIP: &str = r#"-hcl=gossip_lan { probe_interval = "1h" }"#;
@@ -28,20 +31,28 @@ struct Cluster {
     clients: [LocalServer; 2],
     options: [String; 2],
     flags: Vec<String>,
+    /// Further agent flags for the server [`LAST`].
+    last_flags: &'static [&'static str],
 }
 
 impl Cluster {
     /// Starts three servers and two plain clients, all with these agent flags.
     fn form(flags: &[&str]) -> Self {
+        Self::form_with(flags, &[])
+    }
+
+    fn form_with(flags: &[&str], last_flags: &'static [&'static str]) -> Self {
         let (servers, options) = three_servers();
         let mut cluster = Self {
             servers,
             clients: ["client-0", "client-1"].map(LocalServer::new),
             options,
             flags: flags.iter().map(ToString::to_string).collect(),
+            last_flags,
         };
         for number in 0..3 {
             cluster.servers[number]
+                .set("CONVENE_WITHDRAW", "true")
                 .set("CONSUL_HTTP_TOKEN", TOKEN)
                 .token = TOKEN;
             cluster.start(number);
@@ -59,15 +70,23 @@ impl Cluster {
 
     fn start(&mut self, number: usize) {
         let flags = self.flags.iter().map(String::as_str);
-        let flags: Vec<_> = flags
+        let mut flags: Vec<_> = flags
             .chain([SLOW_ELECTIONS, NO_DEAD_SERVER_CLEANUP, PATIENT])
             .collect();
+        if self.servers[number].name == LAST {
+            flags.extend(self.last_flags);
+        }
         start_with(
             &mut self.servers[number],
             &consul_binary(),
             &self.options,
             &flags,
         );
+    }
+
+    /// Returns the current number of the server `name`.
+    fn number(&self, name: &str) -> usize {
+        self.servers.iter().position(|it| it.name == name).unwrap()
     }
 
     /// Waits until every agent lists all five as alive, and sorts the leader first.
@@ -97,11 +116,7 @@ impl Cluster {
     fn stop(&mut self, number: usize) -> (String, Option<Value>) {
         loop {
             let server = &mut self.servers[number];
-            let session = server.until("a session", || {
-                server
-                    .agent()
-                    .request_json(Method::PUT, "/v1/session/create", "{}")
-            });
+            let path = create_session(server);
             for client in &self.clients {
                 on_each_server(client, || client.agent().has("key"));
             }
@@ -110,10 +125,6 @@ impl Cluster {
             let why = log
                 .find(|line| line["reason"] == "NotWithdrawn")
                 .map(|line| line["why"].clone());
-            let path = format!(
-                "/v1/session/info/{}?consistent",
-                session["ID"].as_str().unwrap()
-            );
             // On a busy machine, the withdrawal's short timeouts can expire.
             if why
                 .as_ref()
@@ -123,6 +134,19 @@ impl Cluster {
             }
             self.restart(number);
         }
+    }
+
+    /// Stops a server, which must fail in gossip and lose its session, as with plain Consul.
+    fn assert_fails(&mut self, number: usize, expected: Option<&str>) {
+        let (session, why) = self.stop(number);
+        assert_eq!(why, expected.map(Value::from));
+        assert_eq!(
+            self.final_state(number, &Encryption::default()),
+            MemberState::Dead
+        );
+        self.clients[0].until("the session's end", || {
+            (!self.has_session(&session)).then_some(())
+        });
     }
 
     fn has_session(&self, path: &str) -> bool {
@@ -138,6 +162,17 @@ impl Cluster {
         });
         gossip_entry(client, name, encryption).state
     }
+}
+
+/// Creates a session that depends on the health of `server`, and returns its path.
+fn create_session(server: &LocalServer) -> String {
+    let session = server.until("a session", || {
+        server
+            .agent()
+            .request_json(Method::PUT, "/v1/session/create", "{}")
+    });
+    let id = session["ID"].as_str().unwrap();
+    format!("/v1/session/info/{id}?consistent")
 }
 
 /// Calls `request` three times, and moves the client to its next server after each.
@@ -215,17 +250,24 @@ fn withdrawn_server_returns_after_the_leader_has_crashed() {
     cluster.clients[0].put("key", "x");
 }
 
-/// The server knows only a follower, and Consul chooses its address.
+/// The server knows only a follower, and Consul chooses its address. It has either the flag, or the
+/// record of its withdrawal.
 #[test]
 #[ignore = "needs consul"]
 fn returning_server_ends_the_suspicion_without_having_the_leader_in_retry_join() {
     let mut cluster = Cluster::form(&[QUIET_GOSSIP]);
-    for is_moved in [false, true] {
+    for (is_moved, has_flag) in [(false, true), (true, false)] {
         assert_eq!(cluster.stop(1).1, None);
         let [leader, server, follower] = &mut cluster.servers;
         if is_moved {
             server.ip = new_ip();
         }
+        if has_flag {
+            let mut state = server.json("convene/state.json");
+            state["last_restart"] = json!({});
+            std::fs::write(server.data.join("convene/state.json"), state.to_string()).unwrap();
+        }
+        server.set("CONVENE_WITHDRAW", &has_flag.to_string());
         std::fs::remove_file(server.data.join(SERF_SNAPSHOT_FILE)).unwrap();
         let join = format!("-retry-join={}", follower.ip);
         server.set("POD_IP", "");
@@ -251,19 +293,8 @@ fn returning_server_ends_the_suspicion_without_having_the_leader_in_retry_join()
 
 #[test]
 #[ignore = "needs consul"]
-fn server_fails_as_without_convene_if_it_has_a_service_or_the_flag_is_off() {
+fn server_fails_as_without_convene_if_it_has_a_service_or_the_flag_is_unset() {
     let mut cluster = Cluster::form(&[]);
-    let assert_fails = |cluster: &mut Cluster, number, expected: Option<&str>| {
-        let (session, why) = cluster.stop(number);
-        assert_eq!(why, expected.map(Value::from));
-        assert_eq!(
-            cluster.final_state(number, &Encryption::default()),
-            MemberState::Dead
-        );
-        cluster.clients[0].until("the session's end", || {
-            (!cluster.has_session(&session)).then_some(())
-        });
-    };
     let (server, service) = (&cluster.servers[1], r#"{"Name": "web"}"#);
     server.until("the service", || {
         let response = server
@@ -271,14 +302,17 @@ fn server_fails_as_without_convene_if_it_has_a_service_or_the_flag_is_off() {
             .send(Method::PUT, "/v1/agent/service/register", service);
         response.filter(|(status, _)| *status == 200)
     });
-    assert_fails(&mut cluster, 1, Some("Obstacle(HasServices)"));
+    cluster.assert_fails(1, Some("Obstacle(HasServices)"));
 
     // With the flag on, this server would log its obstacle again.
-    let name = cluster.servers[1]
-        .set("CONVENE_WITHDRAW", "false")
-        .name
-        .clone();
+    let name = cluster.servers[1].set("CONVENE_WITHDRAW", "").name.clone();
     cluster.restart(1);
-    let number = cluster.servers.iter().position(|it| it.name == name);
-    assert_fails(&mut cluster, number.unwrap(), None);
+    cluster.assert_fails(cluster.number(&name), None);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn server_fails_as_without_convene_if_its_suspicion_would_be_too_long() {
+    let mut cluster = Cluster::form_with(&[], &["-hcl=gossip_lan { suspicion_mult = 301 }"]);
+    cluster.assert_fails(cluster.number(LAST), Some("Obstacle(SuspicionTooLong)"));
 }

@@ -12,8 +12,8 @@ fn find_member(
     name: &str,
 ) -> Result<Option<GossipMember>, Error> {
     let stream = tokio::io::join(response, tokio::io::sink());
-    let members = exchange(stream, encryption, &[]).now_or_never().unwrap()?;
-    Ok(members.into_iter().find(|member| member.name == name))
+    let state = exchange(stream, encryption, &[]).now_or_never().unwrap()?;
+    Ok(state.members.into_iter().find(|member| member.name == name))
 }
 
 fn compress(message: &[u8]) -> Vec<u8> {
@@ -118,6 +118,28 @@ fn finds_last_of_5000_members() {
     let (response, encryption) = encode_response(&members, true, true);
     let found = find_member(&response[..], &encryption, "node-4999").unwrap();
     assert_eq!(found.as_ref(), members.last());
+}
+
+#[test]
+fn unreadable_serf_state_is_unknown_and_keeps_the_members() {
+    let members = [member("a".to_owned(), Vec::new(), 1, 0)];
+    let serf = |value| [vec![SERF_PUSH_PULL], rmp_serde::to_vec(&value).unwrap()].concat();
+    let valid = serf(serde_json::json!({
+        "Events": [null, {"Events": [{"Name": "deploy"}]}],
+        "StatusLTimes": {"b": 3},
+    }));
+    for (case, appended, expected) in [
+        ("valid", &valid[..], Some(["b".to_owned()].into())),
+        ("absent", &[], None),
+        ("truncated", &valid[..valid.len() - 1], None),
+        ("another type", &[&[0], &valid[1..]].concat(), None),
+        ("no members", &serf(serde_json::json!({"LTime": 1})), None),
+    ] {
+        let message = [&encode_members(&members).unwrap(), appended].concat();
+        let state = decode_state(&message).unwrap();
+        assert_eq!(state.members, members, "{case}");
+        assert_eq!(state.serf_names, expected, "{case}");
+    }
 }
 
 #[test]

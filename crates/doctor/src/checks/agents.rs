@@ -345,7 +345,8 @@ pub fn voter_missing(view: &View) -> Option<Finding> {
 
 /// Finds running servers that `consul force-leave -prune` has erased from the leader's gossip. The
 /// others admit such a server again only after they have seen it leave or fail, which neither a join
-/// nor a quickly replaced Pod causes. A server that has just started may still be joining.
+/// nor a quickly replaced Pod causes. `convene run` announces that leave itself, and a server that
+/// has just started may still be joining.
 fn pruned_servers(view: &View) -> Option<Finding> {
     let leader = view.leader()?;
     let agent = leader.agent.get()?;

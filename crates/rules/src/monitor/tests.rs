@@ -193,6 +193,27 @@ fn transfers_leadership(state: &mut MonitorState) -> bool {
 }
 
 #[test]
+fn server_that_has_been_ready_rejoins_despite_a_leader_only_if_it_is_pruned() {
+    for (reason, was_ready, has_leader, rejoins) in [
+        (Reason::NotAVoter, false, true, true),
+        (Reason::NotAVoter, true, true, false),
+        (Reason::ServerPruned, false, true, true),
+        (Reason::ServerPruned, true, true, true),
+        (Reason::ServerPruned, true, false, false),
+    ] {
+        let mut state = MonitorState::default();
+        state.advance_to(OUTAGE_TOLERANCE);
+        state.record_leader(has_leader.then(|| at(1)).into(), None);
+        if was_ready {
+            state.voter.mark_readiness_recorded();
+        }
+        state.record_voter_check(Err(VoterCheckError::Failed(Failure::new(reason, ""))));
+        let actual = decide(&state).tasks.contains(&Task::AnnounceAddress);
+        assert_eq!(actual, rejoins, "{reason} {was_ready} {has_leader}");
+    }
+}
+
+#[test]
 fn leader_is_killed_only_if_nothing_reaches_its_disk() {
     let cases: [(&str, Timeline, Option<u64>); 16] = [
         (

@@ -9,12 +9,14 @@
 //! 2. If that succeeded, it sends "left" at N+4 to every other live member.
 //!
 //! The clients drop the server immediately. The leader ignores that older news, so the sessions
-//! stay. No member confirms its suspicion, which therefore lasts memberlist's maximum, 24 s in a
-//! pool of up to ten. The returning agent refutes both, once it has joined the leader. So does the
-//! running one, which is why the rounds are repeated after its exit.
+//! stay. No member confirms its suspicion, which therefore lasts [memberlist's
+//! maximum](suspicion_intervals): 24 s with Consul's defaults in a pool of four to ten. The
+//! returning agent refutes both, once it has joined the leader. So does the running one, which is
+//! why the rounds are repeated after its exit.
 //!
-//! A server withdraws only in a [planned restart](is_planned_restart), and if there is no
-//! [`Obstacle`].
+//! A server withdraws only with `--withdraw`, in a [planned restart](is_planned_restart), and if
+//! there is no [`Obstacle`]. The flag is off by default, because the other members list a withdrawn
+//! server as failed, and convene cannot see a job that [prunes](crate::monitor::pruned) those.
 //!
 //! # Dead connections
 //!
@@ -35,6 +37,7 @@ mod tests;
 use super::KeepVoteReason;
 use super::cause::{Cause, ShutdownMode};
 use crate::view::ClusterView;
+use crate::volume::PersistedState;
 use convene_consul::AgentSelf;
 use convene_consul::gossip::{GossipMember, MemberState};
 use std::net::SocketAddr;
@@ -44,6 +47,11 @@ pub const STEP_NAME: &str = "withdrawal";
 /// How far a round raises the incarnation. The running agent raises it by one with each refutation,
 /// and must not overtake a round that is in progress.
 const INCARNATION_STEP: u32 = 5;
+/// The longest suspicion that a withdrawal may cause, in probe intervals, which are 1 s by default.
+/// A server that never returns keeps its sessions for that long.
+const MAX_SUSPICION_INTERVALS: f64 = 300.0;
+/// memberlist's `SuspicionMaxTimeoutMult`, which Consul has no setting for.
+const UNCONFIRMED_SUSPICION_MULT: f64 = 6.0;
 
 /// Why a server does not withdraw. The variant names are logged in `why`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -71,6 +79,11 @@ pub enum Obstacle {
     /// Nobody would gain, and in a pool of three the suspicion would last only 4 s.
     #[error("the cluster has no client agents")]
     NoClients,
+    #[error(
+        "with this suspicion_mult and pool size, it would keep its sessions for more than \
+         {MAX_SUSPICION_INTERVALS} probe intervals if it did not return"
+    )]
+    SuspicionTooLong,
 }
 
 /// Whether the other servers are ready for this restart, and the server will return under convene.
@@ -79,6 +92,11 @@ pub fn is_planned_restart(verdict: KeepVoteReason, mode: ShutdownMode, cause: Ca
     verdict == KeepVoteReason::RestartIsSafe
         && mode == ShutdownMode::Restart
         && cause != Cause::ConveneRemoved
+}
+
+/// Whether the last restart recorded a withdrawal.
+pub fn has_withdrawn(state: &PersistedState) -> bool {
+    state.last_restart.contains_key(STEP_NAME)
 }
 
 /// What is known when the agent is about to be stopped.
@@ -118,7 +136,24 @@ pub fn decide(facts: &WithdrawalFacts<'_>) -> Result<Parties, Obstacle> {
         node_id: agent.config.node_id.clone(),
         gossip_address: member.gossip_address().ok_or(Obstacle::AgentUnknown)?,
         leader_rpc_address,
+        suspicion_mult: agent
+            .debug_config
+            .suspicion_mult
+            .ok_or(Obstacle::AgentUnknown)?,
     })
+}
+
+/// How many probe intervals an unconfirmed suspicion lasts in a pool of `members`, which includes
+/// the dead ones that memberlist still lists (`suspectNode` in memberlist 0.5.2).
+pub fn suspicion_intervals(suspicion_mult: u32, members: usize) -> f64 {
+    let (mult, members) = (f64::from(suspicion_mult), members as f64);
+    let minimum = mult * members.log10().max(1.0);
+    // memberlist waits for `mult - 2` confirmations, but only if the pool can supply them.
+    if mult > 2.0 && members >= mult {
+        minimum * UNCONFIRMED_SUSPICION_MULT
+    } else {
+        minimum
+    }
 }
 
 /// The server that withdraws, and the leader that keeps it as a suspect.
@@ -128,6 +163,8 @@ pub struct Parties {
     pub node_id: String,
     pub gossip_address: SocketAddr,
     pub leader_rpc_address: SocketAddr,
+    /// This server's `gossip_lan.suspicion_mult`. The leader is assumed to have the same.
+    pub suspicion_mult: u32,
 }
 
 /// The messages of one round.
@@ -167,6 +204,9 @@ impl Parties {
         }
         if !others.iter().any(|member| member.is_client()) {
             return Err(Obstacle::NoClients);
+        }
+        if suspicion_intervals(self.suspicion_mult, members.len()) > MAX_SUSPICION_INTERVALS {
+            return Err(Obstacle::SuspicionTooLong);
         }
         let incarnation = entry.incarnation.saturating_add(INCARNATION_STEP);
         Ok(Round {

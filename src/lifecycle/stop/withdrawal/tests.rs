@@ -65,6 +65,7 @@ async fn run_rounds(sockets: usize, exchanges: u32) -> (Result<(), Error>, Vec<u
             node_id: "own".to_owned(),
             gossip_address: (own_ip, port).into(),
             leader_rpc_address: (LOOPBACK, 8300).into(),
+            suspicion_mult: 4,
         },
         encryption: Encryption::default(),
     };

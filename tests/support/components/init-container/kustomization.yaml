@@ -46,5 +46,6 @@ patches:
                 env:
                   - {name: CONVENE_PROBE_PORT, $patch: delete}
                   - {name: CONVENE_GRACE_PERIOD, $patch: delete}
+                  - {name: CONVENE_WITHDRAW, $patch: delete}
                   - {name: CONSUL_HTTP_ADDR, $patch: delete}
                   - {name: CONSUL_CACERT, $patch: delete}

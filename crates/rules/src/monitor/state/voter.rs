@@ -46,6 +46,11 @@ impl VoterHealth {
             || matches!(&self.result, Some(Err(failure)) if failure.reason == Reason::NotAVoter)
     }
 
+    /// Whether the leader lists this server as a voter, but not as a gossip member.
+    pub fn is_pruned(&self) -> bool {
+        matches!(&self.result, Some(Err(failure)) if failure.reason == Reason::ServerPruned)
+    }
+
     /// Why the most recent check was inconclusive.
     pub fn check_error(&self) -> Option<&Failure> {
         self.check_error.as_ref()

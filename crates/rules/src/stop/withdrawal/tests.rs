@@ -18,6 +18,7 @@ fn parties() -> Parties {
         node_id: "id-1".to_owned(),
         gossip_address: address(OWN, 8301),
         leader_rpc_address: address(LEADER, 8300),
+        suspicion_mult: 4,
     }
 }
 
@@ -88,6 +89,7 @@ fn decide_after(change: fn(&mut Facts)) -> Result<Parties, Obstacle> {
         },
         agent: json!({
             "Config": {"NodeName": "node-1", "NodeID": "id-1", "Server": true},
+            "DebugConfig": {"GossipLANSuspicionMult": 4},
             "Member": {"Name": "node-1", "Addr": "10.0.0.1", "Port": 8301, "Status": 1},
             "Stats": {"agent": {"services": "0"}},
         }),
@@ -109,7 +111,7 @@ fn each_obstacle_prevents_the_attempt() {
     use Obstacle::*;
     type Change = fn(&mut Facts);
     assert_eq!(decide_after(|_| {}), Ok(parties()));
-    let cases: [(Change, Obstacle); 10] = [
+    let cases: [(Change, Obstacle); 11] = [
         (
             |it| it.cluster.non_voters = [address(FOLLOWER, 8300)].into(),
             TooFewVoters,
@@ -126,6 +128,7 @@ fn each_obstacle_prevents_the_attempt() {
         (|it| it.is_pod_replaced = true, PodReplaced),
         (|it| it.agent = Value::Null, AgentUnknown),
         (|it| it.agent["Stats"] = json!({}), AgentUnknown),
+        (|it| it.agent["DebugConfig"] = json!({}), AgentUnknown),
         (
             |it| it.agent["Stats"]["agent"]["services"] = json!("1"),
             HasServices,
@@ -177,6 +180,47 @@ fn each_obstacle_prevents_a_round() {
             parties().plan_round(&members),
             Err(obstacle),
             "case {number}"
+        );
+    }
+}
+
+#[test]
+fn suspicion_is_six_times_as_long_if_the_pool_could_confirm_it() {
+    for (suspicion_mult, members, expected) in [
+        (4, 3, 4.0),
+        (4, 4, 24.0),
+        (4, 10, 24.0),
+        (4, 1000, 72.0),
+        (2, 10, 2.0),
+        (100, 10, 100.0),
+        (100, 99, 200.0),
+        (100, 100, 1200.0),
+    ] {
+        let actual = suspicion_intervals(suspicion_mult, members).round();
+        assert_eq!(actual, expected, "{suspicion_mult} {members}");
+    }
+}
+
+#[test]
+fn suspicion_of_more_than_300_probe_intervals_prevents_a_round() {
+    for (suspicion_mult, count, extra_state, is_too_long) in [
+        (4, 10_000, Alive, false),
+        (100, 99, Alive, false),
+        (100, 100, Alive, true),
+        (100, 100, Dead, true),
+        (300, 4, Alive, false),
+        (301, 4, Alive, true),
+    ] {
+        let mut members = members();
+        members.resize(count, member(5, extra_state));
+        let parties = Parties {
+            suspicion_mult,
+            ..parties()
+        };
+        assert_eq!(
+            parties.plan_round(&members).err(),
+            is_too_long.then_some(Obstacle::SuspicionTooLong),
+            "{suspicion_mult} {count}"
         );
     }
 }
