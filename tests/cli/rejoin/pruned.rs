@@ -67,11 +67,16 @@ pub fn serve_pruning_leader(leader: &LocalServer, pruned: &LocalServer) -> Recei
 fn pruned_server_announces_a_leave_unless_its_agent_is_leaving() {
     const ALIVE: u8 = 1;
     const LEAVING: u8 = 2;
-    in_parallel([ALIVE, LEAVING], |status| {
+    // A server without a leader rejoins by a search, and one with a leader by announcing its address.
+    let cases = [(ALIVE, true), (ALIVE, false), (LEAVING, true)];
+    in_parallel(cases, |(status, has_leader)| {
         let (mut server, leader) = (fake(RUN_UNTIL_SIGTERM), LocalServer::new("leader"));
         let exchanges = serve_pruning_leader(&leader, &server);
         let mut responses = healthy(&server);
-        responses["/v1/status/leader"] = json!(format!("{}:8300", leader.ip));
+        let known_leader = has_leader.then(|| format!("{}:8300", leader.ip));
+        responses["/v1/status/leader"] = json!(known_leader.unwrap_or_default());
+        responses["/v1/status/peers"] =
+            json!([server.ip, leader.ip].map(|ip| format!("{ip}:8300")));
         responses["/v1/operator/raft/configuration"] = json!({"Servers": []});
         responses["/v1/agent/self"]["Member"] =
             json!({"Name": server.name, "Addr": server.ip, "Status": status});
