@@ -220,11 +220,14 @@ impl StartFacts<'_> {
         self.volume.state.as_ref()
     }
 
-    /// Whether the agent may join servers that convene cannot find or query.
+    /// Whether the agent may join servers that convene cannot find.
     fn may_miss_servers(&self) -> bool {
-        self.has_unresolved_joins
-            || self.may_lack_config
-            || self.discovery.peer_with_tls_failure().is_some()
+        self.has_unresolved_joins || self.may_lack_config
+    }
+
+    /// Whether the agent may find a cluster that convene cannot find, or cannot query.
+    fn may_miss_cluster(&self) -> bool {
+        self.may_miss_servers() || self.discovery.peer_with_tls_failure().is_some()
     }
 
     /// Whether a Raft peer has one of this server's addresses.

@@ -42,7 +42,7 @@ fn wait_for_all_servers(facts: &StartFacts<'_>) -> Option<Decision> {
     let peers = &facts.discovery.peers;
     if !facts.has_own_service
         || facts.marker != MarkerStatus::Unused
-        || facts.may_miss_servers()
+        || facts.may_miss_cluster()
         || facts.discovery.creates_pods_in_order
     {
         return None;

@@ -27,7 +27,7 @@ use convene_report::Reason;
 /// Whether this rule replaces a start. A server that only joins has to start without having found a
 /// cluster if its agent may be the only one that can.
 pub fn replaces(start: StartPlan, facts: &StartFacts<'_>) -> bool {
-    start.rule == Rule::Bootstrap && (start.bootstrap_expect.is_some() || !facts.may_miss_servers())
+    start.rule == Rule::Bootstrap && (start.bootstrap_expect.is_some() || !facts.may_miss_cluster())
 }
 
 pub(super) fn decide(facts: &StartFacts<'_>, leftovers: &Leftovers) -> Decision {

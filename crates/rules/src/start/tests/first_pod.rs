@@ -41,6 +41,13 @@ fn server_waits_without_a_timeout_only_while_no_agent_accepts_connections_there(
 }
 
 #[test]
+fn tls_failure_of_another_pod_does_not_end_the_wait() {
+    let mut scenario = first_pod_missing();
+    scenario.peers[1].status = PeerStatus::TlsFailed(String::new());
+    scenario.waits(Reason::PeerUnknown);
+}
+
+#[test]
 fn server_keeps_its_timeouts_if_the_report_may_never_arrive() {
     type Change = fn(&mut StartScenario);
     #[rustfmt::skip]
