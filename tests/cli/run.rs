@@ -7,6 +7,7 @@ pub mod kubernetes;
 mod manifests;
 mod missing_server_flag;
 mod open_query;
+mod refutation;
 mod stand_in;
 mod stateful_sets;
 mod versions;

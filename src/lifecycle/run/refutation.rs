@@ -12,9 +12,13 @@ use convene_rules::stop::withdrawal::has_withdrawn;
 use futures_util::future::join_all;
 use std::net::SocketAddr;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The interval once the default suspicion has ended. A single server, or one whose token is denied,
+/// polls until the timeout.
+const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(3);
+const DEFAULT_SUSPICION: Duration = Duration::from_secs(24);
 /// How long the agent may take to find the other servers. With the default probe interval, no
 /// withdrawal causes a longer suspicion.
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -26,6 +30,10 @@ pub(super) async fn join_servers_after_withdrawal(context: &Context, may_withdra
     // Neither is enough alone: a full volume cannot record the withdrawal, and the previous Pod may
     // have had the flag, or a version that withdraws by default.
     if !may_withdraw && !has_withdrawn(&state) {
+        return;
+    }
+    // The agent would deny every request, and log each one.
+    if context.config.lacks_token(&context.consul) {
         return;
     }
     let Ok((agent, servers)) = timeout(TIMEOUT, until_joined(&context.consul)).await else {
@@ -46,6 +54,7 @@ pub(super) async fn join_servers_after_withdrawal(context: &Context, may_withdra
 
 /// Waits until the agent lists other live servers, and returns their gossip addresses.
 async fn until_joined(consul: &AgentClient) -> (AgentSelf, Vec<SocketAddr>) {
+    let started = Instant::now();
     loop {
         if let Ok((agent, servers)) = tokio::try_join!(consul.agent_self(), consul.servers()) {
             let others: Vec<_> = servers
@@ -57,6 +66,11 @@ async fn until_joined(consul: &AgentClient) -> (AgentSelf, Vec<SocketAddr>) {
                 return (agent, others);
             }
         }
-        sleep(POLL_INTERVAL).await;
+        let interval = if started.elapsed() < DEFAULT_SUSPICION {
+            POLL_INTERVAL
+        } else {
+            SLOW_POLL_INTERVAL
+        };
+        sleep(interval).await;
     }
 }
