@@ -3,8 +3,15 @@
 /// The options of the CLI and of the API with which a write does not replace a live value.
 const WRITE_CONDITIONS: [&str; 3] = ["cas", "acquire", "release"];
 /// The options of curl and wget whose values are often variables, and cannot change the method.
-const VALUE_OPTIONS: [&str; 10] = [
+#[rustfmt::skip]
+const VALUE_OPTIONS: [&str; 16] = [
     "-H", "--header", "-o", "-O", "--output", "-d", "--data", "--cacert", "--cert", "--key",
+    "-m", "--max-time", "--connect-timeout", "-u", "--user", "-w",
+];
+/// Programs whose argument `$VARIABLE/kv/NAME` is a file, as in a backup script.
+#[rustfmt::skip]
+const FILE_PROGRAMS: [&str; 11] = [
+    "aws", "cat", "cp", "gsutil", "gzip", "ls", "mkdir", "mv", "rclone", "rm", "tar",
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,6 +32,9 @@ enum Method {
 /// Returns the requests that a command may send.
 pub fn requests(words: &[String]) -> Vec<Request> {
     let mut requests = Vec::from_iter(cli_requests(words));
+    if (words.first()).is_some_and(|program| FILE_PROGRAMS.contains(&program.as_str())) {
+        return requests;
+    }
     let method = method(words);
     for url in words.iter().filter(|word| is_url(word)) {
         if method != Method::Put && is_entry_url(url) {

@@ -69,6 +69,8 @@ fn each_read_needs_a_write_and_each_write_a_read() {
         "read a <<<\"$(consul kv get a)\"",
         "echo \"${A:-$(consul kv get a)}\"",
         "curl -sf -H \"X-Consul-Token: $(cat t | tr -d x)\" ${ADDRESS}/v1/kv/a -o $OUTPUT",
+        "curl -s -m $TIMEOUT -u $AUTH $ADDRESS/v1/kv/health",
+        "consul kv export >$DIR/kv/a.json; gzip $DIR/kv/a.json; aws s3 cp a $BUCKET/kv/a",
         "curl -X GET $(hostname -i):8500/v1/config/mesh/mesh",
         "/usr/bin/wget -T 5 -qO- localhost:8500/v1/kv?recurse",
     ];
