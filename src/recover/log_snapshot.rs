@@ -133,8 +133,8 @@ impl<'a> LogSnapshot<'a> {
             return Err(snapshot_failure(format!("Consul exited with code {code}")));
         }
         snapshot.directory = peers_json::last_snapshot(&copy)?;
-        // The real recovery would then be ignored in the same way.
-        if snapshot.directory == earlier_snapshot {
+        // Raft would ignore the real recovery too. The snapshot of an interrupted run can be reused.
+        if snapshot.directory == earlier_snapshot && !peers_json::has_recovery_snapshot(&copy)? {
             return Err(snapshot_failure(
                 "Consul wrote none, or prefers an earlier one with a time in the future",
             ));
