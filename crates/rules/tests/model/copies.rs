@@ -140,7 +140,8 @@ fn two_reverted_volumes_do_not_outvote_a_current_one() {
             elected(2, &[1]),
         ];
         let world = assert_loses_write_only_under(StartRules::WithoutLogs, 3, &schedule);
-        assert!(!world.runs(2));
+        let started = [1, 2].into_iter().filter(|server| world.runs(*server));
+        assert_eq!(started.count(), usize::from(world.runs(0)));
         heal_cluster(world).unwrap();
     }
 }
