@@ -11,6 +11,7 @@ use serde_json::json;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use support::backup::Backup;
 use support::command::{consul_binary, consul_reporting_1_22};
 use support::deadline::BoundedOutput;
 use support::fake_agent::SINGLE_SERVER;
@@ -99,6 +100,16 @@ impl RecoveryCluster {
         for server in &self.servers {
             server.assert_has(self.state.as_ref().unwrap());
         }
+    }
+
+    /// Recovers the stopped first server, and asserts that a snapshot of its log kept all data.
+    #[track_caller]
+    fn assert_recovers_through_a_snapshot(&mut self) {
+        self.recover();
+        assert!(self.has_recovery_snapshot());
+        self.start(0);
+        self.assert_no_data_lost();
+        assert_eq!(self.servers[0].count("RecoveryDropsEntries"), 0);
     }
 
     /// Lists a directory on the first server's volume.
@@ -194,34 +205,19 @@ fn offline_recovery_after_init_keeps_all_entries() {
     state["raft_peers"] =
         json!([{"id": id, "address": format!("{}:8300", first.ip), "voter": true}]);
     fs::write(first.data.join("convene/state.json"), state.to_string()).unwrap();
-    cluster.recover();
-    assert!(cluster.has_recovery_snapshot());
-    cluster.start(0);
-    cluster.assert_no_data_lost();
-    assert_eq!(cluster.servers[0].count("RecoveryDropsEntries"), 0);
+    cluster.assert_recovers_through_a_snapshot();
 }
 
 #[test]
 #[ignore = "needs consul"]
 fn earlier_snapshot_from_a_clock_that_was_ahead_is_not_mistaken_for_the_new_one() {
     let mut cluster = RecoveryCluster::formed(StartMode::Init);
-    let first = &cluster.servers[0];
-    first.until("a snapshot", || {
-        let mut save = Command::new(&cluster.consul);
-        save.args(["snapshot", "save", "-stale"])
-            .arg(format!("-http-addr={}:8500", first.ip))
-            .arg(first.file("saved.snap"));
-        support::command::run(&mut save).ok()
-    });
+    Backup::save(&cluster.servers[0]);
     cluster.lose_quorum();
     cluster.servers[0].kill();
     cluster.postdate_snapshots();
     cluster.set_consul_on_path(Some(&cluster.consul.clone()));
-    cluster.recover();
-    assert!(cluster.has_recovery_snapshot());
-    cluster.start(0);
-    cluster.assert_no_data_lost();
-    assert_eq!(cluster.servers[0].count("RecoveryDropsEntries"), 0);
+    cluster.assert_recovers_through_a_snapshot();
 }
 
 /// Raft would load that snapshot with its old voters, instead of the recovery's.
