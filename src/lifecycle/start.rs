@@ -239,14 +239,7 @@ async fn wait_for_start<'a>(
         }
         if let Decision::Start(start) = decision {
             missing_log::replace_if_kept(context, start, &mut facts).await?;
-            decision = record_start(context, start, &facts, address).await?;
-            // A reverted server waits here for as long as the marker cannot be written.
-            if let Decision::Wait(blocker) = &decision
-                && start.rule == Rule::Data
-                && is_start_forced(context, blocker).await?
-            {
-                decision = record_start(context, Rule::StartNow.start(), &facts, address).await?;
-            }
+            decision = record_or_force_start(context, start, &facts, address).await?;
         }
         decisions.record(|| explain::start(&facts, &decision));
         let blocker = match decision {
@@ -389,6 +382,24 @@ async fn apply_start_now(
         && is_start_forced(context, blocker).await?
     {
         return Ok(Decision::Start(start));
+    }
+    Ok(decision)
+}
+
+/// Like [`record_start`], but lets the operator start a reverted server that cannot write the marker.
+/// That is the only server that keeps its data and still needs that write.
+async fn record_or_force_start(
+    context: &Context,
+    start: StartPlan,
+    facts: &StartFacts<'_>,
+    address: &Advertised,
+) -> Result<Decision, Failure> {
+    let decision = record_start(context, start, facts, address).await?;
+    if let Decision::Wait(blocker) = &decision
+        && start.rule == Rule::Data
+        && is_start_forced(context, blocker).await?
+    {
+        return record_start(context, Rule::StartNow.start(), facts, address).await;
     }
     Ok(decision)
 }

@@ -133,7 +133,8 @@ impl<'a> LogSnapshot<'a> {
             return Err(snapshot_failure(format!("Consul exited with code {code}")));
         }
         snapshot.directory = peers_json::last_snapshot(&copy)?;
-        // Raft would ignore the real recovery too. The snapshot of an interrupted run can be reused.
+        // If Raft prefers an earlier snapshot, it would also load that one, with its old voters, after
+        // the real recovery. One that an interrupted `convene recover` has left can be reused.
         if snapshot.directory == earlier_snapshot && !peers_json::has_recovery_snapshot(&copy)? {
             return Err(snapshot_failure(
                 "Consul wrote none, or prefers an earlier one with a time in the future",
