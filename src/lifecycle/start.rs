@@ -219,7 +219,7 @@ async fn wait_for_start<'a>(
             continue;
         }
         let decision = decide(&facts);
-        cooldown.observe(&facts, &decision).await;
+        cooldown.observe(&facts, &decision);
         // Announcing in gossip that the predecessor (this server's previous Raft peer) has left can
         // put it back into the Raft configuration, so observe again before acting on a decision.
         if !has_announced_predecessor

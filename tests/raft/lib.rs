@@ -122,6 +122,7 @@ impl ConfigPeer {
             address: self.socket().to_string(),
             leader: false,
             voter: self.votes,
+            last_index: 0,
         }
     }
 }

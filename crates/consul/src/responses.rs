@@ -53,6 +53,9 @@ pub struct RaftServer {
     pub address: String,
     pub leader: bool,
     pub voter: bool,
+    /// The last log index that this server has reported to autopilot. 0 if it has reported none.
+    #[serde(default)]
+    pub last_index: u64,
 }
 
 /// A server in an agent's local copy of the Raft configuration, which is available even without a

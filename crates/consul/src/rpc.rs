@@ -129,21 +129,6 @@ struct ServiceNode {
     node: String,
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct AutopilotHealth {
-    /// `None` until autopilot has computed its first state.
-    servers: Option<Vec<ServerHealth>>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct ServerHealth {
-    address: String,
-    /// 0 if autopilot has never reached the server.
-    last_index: u64,
-}
-
 /// Opens a TCP connection, retrying once on timeout. Returns [`ErrorKind::TimedOut`] if both
 /// attempts time out.
 pub async fn connect(address: SocketAddr) -> Result<TcpStream, ErrorKind> {
@@ -381,17 +366,6 @@ impl Connection {
         let response: ServiceNodes = self.call("Catalog.ServiceNodes", &arguments).await?;
         let servers = response.service_nodes.into_iter().flatten();
         Ok(servers.map(|server| (server.id, server.node)).collect())
-    }
-
-    /// Returns the last log index that the Raft peer at `peer` has reported to the leader's autopilot,
-    /// if it has reported one. Requires `operator:read`. The Raft configuration has this index too,
-    /// but not in Consul 1.15.4.
-    pub async fn peer_last_index(&mut self, peer: SocketAddr) -> Result<Option<u64>, Error> {
-        let arguments = self.base_arguments();
-        let health: AutopilotHealth = self.call("Operator.ServerHealth", &arguments).await?;
-        let mut servers = health.servers.into_iter().flatten();
-        let server = servers.find(|server| server.address.parse() == Ok(peer));
-        Ok(server.map(|it| it.last_index).filter(|index| *index > 0))
     }
 
     /// Removes a Raft peer by node ID. Requires `operator:write`.

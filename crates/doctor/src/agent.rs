@@ -398,6 +398,7 @@ fn local_raft_config(agent: &AgentSelf) -> Option<Vec<RaftServer>> {
             address: peer.address.to_string(),
             leader: false,
             voter: peer.voter,
+            last_index: 0,
         })
         .collect();
     (!servers.is_empty()).then_some(servers)

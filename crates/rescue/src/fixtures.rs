@@ -132,6 +132,7 @@ pub fn set_voters(agent: &mut AgentState, voters: &[usize]) {
                 address: socket(voter).to_string(),
                 leader: false,
                 voter: true,
+                last_index: 0,
             })
             .collect::<Vec<_>>(),
     );

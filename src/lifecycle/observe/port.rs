@@ -134,17 +134,6 @@ pub async fn last_index(agent: &AgentClient, server: SocketAddr) -> Option<u64> 
     stats.ok()?.last_log_position().map(|(_, index)| index)
 }
 
-/// The last log index of the Raft peer at `peer`, as the leader last saw it. With ACLs, this needs
-/// `operator:read`.
-pub async fn peer_last_index(
-    agent: &AgentClient,
-    leader: SocketAddr,
-    peer: SocketAddr,
-) -> Option<u64> {
-    let mut connection = Connection::connect(agent, leader).await.ok()?;
-    connection.peer_last_index(peer).await.ok()?
-}
-
 /// Returns the latest indexes in a server's state store, which show how far it has applied its log.
 pub async fn data_indexes(agent: &AgentClient, server: SocketAddr) -> Option<DataIndexes> {
     let request = async {

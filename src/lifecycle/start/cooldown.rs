@@ -2,10 +2,11 @@
 //! cooldown](convene_rules::start::cooldown).
 
 use crate::lifecycle::context::Context;
-use crate::lifecycle::observe::port;
 use crate::volume::{PREDECESSOR, unix_time_ms};
 use convene_report::{Failure, Reason, error_chain};
-use convene_rules::start::cooldown::{CooldownFacts, Sighting, blocker, listed_address};
+use convene_rules::start::cooldown::{
+    CooldownFacts, Sighting, blocker, listed_address, listed_index,
+};
 use convene_rules::start::{Decision, StartFacts, StartPlan};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -38,21 +39,15 @@ impl<'a> Cooldown<'a> {
         }
     }
 
-    /// Records a predecessor that the peers list, and reads its last index. Call this before any
+    /// Records a predecessor that the peers list, with its last index. Call this before any
     /// request that can remove it.
-    pub(super) async fn observe(&mut self, facts: &StartFacts<'_>, decision: &Decision) {
+    pub(super) fn observe(&mut self, facts: &StartFacts<'_>, decision: &Decision) {
         let Some(address) = listed_address(facts, decision, &self.own_ips) else {
             return;
         };
-        let last_index = self.sighting.and_then(|sighting| sighting.last_index);
+        let last_index = (self.sighting.and_then(|sighting| sighting.last_index))
+            .or_else(|| listed_index(&facts.discovery, address));
         self.record(address, last_index);
-        if last_index.is_none()
-            && let Some(leader) = facts.discovery.leader().and_then(|(it, ..)| it.address())
-            && let leader = SocketAddr::new(leader, self.context.config.server_port())
-            && let Some(index) = port::peer_last_index(&self.context.consul, leader, address).await
-        {
-            self.record(address, Some(index));
-        }
     }
 
     /// Records that the predecessor was listed until now. Its removal can take seconds.

@@ -21,6 +21,7 @@ pub fn voter(number: u8) -> RaftServer {
         address: at(number).to_string(),
         leader: false,
         voter: true,
+        last_index: 0,
     }
 }
 

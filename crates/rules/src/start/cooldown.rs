@@ -82,6 +82,17 @@ pub fn listed_address(
         .copied()
 }
 
+/// Returns the last log index of the Raft peer at `address`, if the leader lists one. With ACLs, that
+/// needs a token.
+pub fn listed_index(discovery: &Discovery, address: SocketAddr) -> Option<u64> {
+    let (_, view, _) = discovery.leader()?;
+    let server = view
+        .servers()
+        .iter()
+        .find(|it| it.socket() == Some(address))?;
+    (server.last_index > 0).then_some(server.last_index)
+}
+
 /// Returns why `start` must wait, if it must.
 pub fn blocker(start: StartPlan, discovery: &Discovery, facts: &CooldownFacts) -> Option<Failure> {
     let elapsed = facts.sighting.age(facts.now_unix_ms).max(facts.waited);

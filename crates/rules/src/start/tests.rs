@@ -56,6 +56,7 @@ fn nameless_voter(number: u8) -> RaftServer {
         address: format!("{}:8300", ip(number)),
         leader: false,
         voter: true,
+        last_index: 0,
     }
 }
 

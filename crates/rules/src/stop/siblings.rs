@@ -84,6 +84,7 @@ pub fn peers_from_gossip(
             address: address.to_string(),
             leader: false,
             voter: true,
+            last_index: 0,
         })
     };
     peers.iter().filter_map(describe).collect()

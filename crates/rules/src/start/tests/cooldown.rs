@@ -1,7 +1,7 @@
 //! The cooldown of an empty server at its predecessor's address.
 
 use super::*;
-use crate::start::cooldown::{CooldownFacts, Sighting, blocker, listed_address};
+use crate::start::cooldown::{CooldownFacts, Sighting, blocker, listed_address, listed_index};
 
 const NOW_MS: u64 = NOW_UNIX * 1000;
 const LEADER_INDEX: u64 = 5000;
@@ -131,5 +131,23 @@ fn stored_sighting_applies_only_at_the_same_address_and_until_it_expires() {
     ] {
         let applies = sighting().applies(&[own_ip].into(), now_unix_ms);
         assert_eq!(applies, expected, "{own_ip} {now_unix_ms}");
+    }
+}
+
+#[test]
+fn index_is_known_only_if_the_leader_lists_one() {
+    for (leader, index, expected) in [(0, 7, Some(7)), (0, 0, None), (1, 7, None)] {
+        let peer = with_view(in_cluster(0, Some(leader), &[0, 1, 2]), |view| {
+            view.servers.as_mut().unwrap()[2].last_index = index;
+        });
+        let discovery = Discovery {
+            peers: vec![peer],
+            ..Discovery::default()
+        };
+        assert_eq!(
+            listed_index(&discovery, own_address()),
+            expected,
+            "{leader} {index}"
+        );
     }
 }

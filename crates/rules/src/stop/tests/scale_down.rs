@@ -74,6 +74,7 @@ fn server_does_not_wait_for_a_scale_down_that_has_come_to_include_it() {
             address: at(number).to_string(),
             leader: false,
             voter: true,
+            last_index: 0,
         },
     });
     let awaited = |own| awaited_leaves(&peers, Some(&pod(own)), ShutdownMode::Leave);
