@@ -4,8 +4,9 @@
 use crate::cli::Output;
 use crate::cli::tools::{ClusterArgs, DoctorArgs};
 use crate::version::VERSION;
+use convene_cluster::collect::{Collector, Target};
+use convene_cluster::status;
 use convene_doctor::checks::examine;
-use convene_doctor::collect::{Collector, Target};
 use convene_doctor::show;
 use convene_report::{Failure, terminal};
 use std::io::IsTerminal;
@@ -56,9 +57,9 @@ async fn watch(mut collector: Collector, output: Output) -> Result<ExitCode, Fai
             (Err(failure), _) => eprintln!("{failure}"),
             (Ok(view), Output::Json) => print_line!("{}", show::status_json(view, &examine(view))),
             (Ok(view), _) if std::io::stdout().is_terminal() => {
-                print_line!("{CLEAR_SCREEN}{}", show::status_with_header(view));
+                print_line!("{CLEAR_SCREEN}{}", status::summary_with_header(view));
             }
-            (Ok(view), _) => print_line!("{}\n", show::status_with_header(view)),
+            (Ok(view), _) => print_line!("{}\n", status::summary_with_header(view)),
         }
         sleep(WATCH_INTERVAL).await;
         view = collector.collect().await;

@@ -46,7 +46,6 @@ mod zones;
 
 pub use agents::servers_not_tracking_leader;
 pub use check::{Check, CheckOutcome, Finding, OutageRelevance, Severity};
-pub use commands::{convene_command, rescue_command};
 pub use convene_pod::checks::Problem;
 pub use crashes::known_cause;
 pub use disks::servers_with_sealed_log;

@@ -2,8 +2,8 @@
 //! them.
 
 use super::token::token_advice;
-use convene_doctor::cluster::slow::SLOW_POD_TIMEOUT;
-use convene_doctor::cluster::{Server, View};
+use convene_cluster::model::slow::SLOW_POD_TIMEOUT;
+use convene_cluster::model::{Server, View};
 use convene_report::Code;
 use k8s_openapi::jiff::SignedDuration;
 use std::net::IpAddr;

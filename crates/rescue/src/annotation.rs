@@ -2,8 +2,8 @@
 //! lets a later run resume it.
 
 use super::action::Milestone;
-use convene_doctor::cluster::{RescueRecord, View};
-use convene_doctor::collect::fetch_view;
+use convene_cluster::collect::fetch_view;
+use convene_cluster::model::{RescueRecord, View};
 use convene_kubernetes::{Error, Kube};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};

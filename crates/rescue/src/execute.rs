@@ -6,11 +6,11 @@ use super::history::{ActionError, ActionErrorKind};
 use super::transfer::{
     DATA_TIMEOUT, DownloadError, STALL_TIMEOUT, Upload, download_snapshot, persist,
 };
+use convene_cluster::collect::Collector;
+use convene_cluster::kubectl::{self, FailureCause};
+use convene_cluster::model::slow::SLOW_POD_TIMEOUT;
 use convene_consul::http::acl::AclBootstrap;
 use convene_consul::{self as consul, AgentClient};
-use convene_doctor::cluster::slow::SLOW_POD_TIMEOUT;
-use convene_doctor::collect::Collector;
-use convene_doctor::kubectl::{self, FailureCause};
 use futures_util::future::join_all;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};

@@ -2,16 +2,16 @@
 //! needs it, and often on a similar one where it must not fire. `tests/model` searches for cases
 //! that these tests miss.
 
-#[path = "../../doctor/src/fixtures.rs"]
+#[path = "../../cluster/src/fixtures.rs"]
 mod shared;
 
 pub use super::commands::{CommandBuilder, StepCommand};
 pub use super::*;
-use convene_doctor::cluster;
-pub use convene_doctor::cluster::{
+use convene_cluster::collect::view_of;
+use convene_cluster::model;
+pub use convene_cluster::model::{
     AgentState, Claim, DataCounts, DiskState, Known, PodState, RaftServer, Server, Storage, View,
 };
-use convene_doctor::collect::view_of;
 use convene_kubernetes::LogLine;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 pub use raft::{ip, socket};

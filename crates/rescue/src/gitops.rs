@@ -1,8 +1,8 @@
 //! Detects and pauses the GitOps controller that would revert a rescue's changes to the
 //! StatefulSet.
 
-use convene_doctor::cluster::View;
-use convene_doctor::kubectl::quoted;
+use convene_cluster::kubectl::quoted;
+use convene_cluster::model::View;
 
 /// The annotation that, when set to `disabled`, stops Flux from reconciling an object.
 const FLUX_RECONCILE: &str = "kustomize.toolkit.fluxcd.io/reconcile";

@@ -1,8 +1,8 @@
 //! The operator's request, and the record of what the rescue has done and observed since.
 
 use super::action::{Action, Blocker, Consent, Loss, Milestone, Needs};
+use convene_cluster::model::{Server, View};
 use convene_consul::raft_files::Replay;
-use convene_doctor::cluster::{Server, View};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -5,8 +5,8 @@
 use super::action::{Blocker, Consent, Needs, RescueStep};
 use super::history::{RescueHistory, RescueRequest};
 use super::rules::{health_problems, plan};
+use convene_cluster::model::View;
 use convene_doctor::checks::{Problem, causes, known_cause, last_errors};
-use convene_doctor::cluster::View;
 use k8s_openapi::jiff::SignedDuration;
 
 /// How long to go without an action before giving up, even if the blockers keep changing.

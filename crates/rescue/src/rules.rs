@@ -40,7 +40,7 @@ pub use start::data_to_delete;
 
 use super::action::{Action, Blocker, RescueStep};
 use super::history::{MAX_ATTEMPTS, RescueHistory, RescueRequest};
-use convene_doctor::cluster::{View, names};
+use convene_cluster::model::{View, names};
 use situation::{RuleResult, Situation};
 
 /// Ordered from least to most invasive, except that a split cluster must be resolved before

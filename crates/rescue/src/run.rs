@@ -12,9 +12,9 @@ use super::rules::plan;
 use super::signals::InterruptSignals;
 use super::transfer::check_snapshot;
 use super::{annotation, text};
-use convene_doctor::cluster::{RescueRecord, Server, View};
-use convene_doctor::collect::Collector;
-use convene_doctor::show;
+use convene_cluster::collect::Collector;
+use convene_cluster::model::{RescueRecord, Server, View};
+use convene_cluster::status;
 use convene_report::terminal::{fitted, print, wrapped};
 use convene_report::{Code, Failure, Reason};
 use k8s_openapi::jiff::Timestamp;
@@ -385,7 +385,10 @@ impl Rescue<'_> {
         if self.view.rescue_record.is_some() {
             annotation::remove(self.collector.kube(), &self.view).await?;
         }
-        let (status, seconds) = (show::status(&self.view), self.started.elapsed().as_secs());
+        let (status, seconds) = (
+            status::summary(&self.view),
+            self.started.elapsed().as_secs(),
+        );
         print(format!(
             "\n{status}\nConsul works again, after {seconds} s."
         ));

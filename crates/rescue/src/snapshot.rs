@@ -11,10 +11,10 @@ use super::archive::Snapshot;
 use super::execute;
 use super::signals::InterruptSignals;
 use super::token::export_token_command;
+use convene_cluster::collect::Collector;
+use convene_cluster::invocation::convene_command;
+use convene_cluster::model::{View, WriteAvailability};
 use convene_consul::{self as consul, AgentClient};
-use convene_doctor::checks::convene_command;
-use convene_doctor::cluster::{View, WriteAvailability};
-use convene_doctor::collect::Collector;
 use convene_report::{Failure, Reason};
 
 const WITHOUT_CLI: &str = "docs/backups.md#without-the-convene-cli";

@@ -3,8 +3,8 @@
 use super::fixtures::*;
 use super::gitops::GitOpsController;
 use super::text;
-use convene_doctor::cluster::WriteAvailability;
-use convene_doctor::show;
+use convene_cluster::model::WriteAvailability;
+use convene_cluster::status;
 
 #[test]
 fn healthy_cluster_needs_no_steps() {
@@ -311,7 +311,7 @@ fn shell_block_is_commented_out_after_first_non_shell_command() {
 #[test]
 fn the_plan_in_the_runbook_is_up_to_date() {
     let view = with_consul_1_22(two_disks_lost());
-    let mut lines = vec![show::status_with_header(&view)];
+    let mut lines = vec![status::summary_with_header(&view)];
     for (number, step) in (1..).zip(TestRescue::of(&view).plan().unwrap()) {
         let text = text::step(number, &step, &commands(&view, &step.action));
         assert!(

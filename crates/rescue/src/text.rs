@@ -6,9 +6,10 @@ use super::commands::{CommandBuilder, StepCommand};
 use super::gitops::GitOpsController;
 use super::history::{RescueHistory, RescueRequest};
 use super::rules::data_to_delete;
+use convene_cluster::kubectl::quoted;
+use convene_cluster::model::{PodState, View, names};
+use convene_cluster::status;
 use convene_doctor::checks::{Check, Finding, Problem, causes};
-use convene_doctor::cluster::{PodState, View, names};
-use convene_doctor::kubectl::quoted;
 use convene_doctor::show;
 use convene_report::terminal::{columns, fitted, wrapped};
 use std::path::Path;
@@ -31,7 +32,7 @@ const COMMENT_PREFIX: &str = "   # ";
 pub fn before_plan(view: &View, may_finish: bool) -> String {
     let mut causes = causes(view);
     causes.retain(|(check, _)| !(may_finish && check.problem == Problem::OutOfMemory));
-    with_causes(&show::status_with_header(view), &causes, view)
+    with_causes(&status::summary_with_header(view), &causes, view)
 }
 
 /// Returns what an unfinished earlier run means for `--lost` and `--restore`.
@@ -76,7 +77,7 @@ pub fn other_rescue(OtherRescue { operator, expiry }: &OtherRescue) -> String {
 
 /// Returns the overview of a rescue that cannot continue.
 pub fn after_stop(view: &View) -> String {
-    with_causes(&format!("\n{}", show::status(view)), &causes(view), view)
+    with_causes(&format!("\n{}", status::summary(view)), &causes(view), view)
 }
 
 /// Appends the causes that `doctor` would report to the cluster overview.

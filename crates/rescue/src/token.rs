@@ -1,6 +1,6 @@
 //! Tells the operator where to find an ACL token.
 
-use convene_doctor::cluster::View;
+use convene_cluster::model::View;
 
 /// Asks for a management token, with the command that reads it if a known chart has stored one.
 pub fn token_advice(view: &View) -> String {

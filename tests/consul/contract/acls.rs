@@ -1,12 +1,12 @@
 //! What agents report with ACLs enabled.
 
 use super::{client, error, eventually, node_id, ok, rpc, started};
+use convene_cluster::model::AgentState;
+use convene_cluster::model::DataCounts;
 use convene_consul::Error;
 use convene_consul::credentials::Secret;
 use convene_consul::http::Consistency;
 use convene_consul::http::acl::AclBootstrap;
-use convene_doctor::cluster::AgentState;
-use convene_doctor::cluster::DataCounts;
 use std::fs;
 use support::server::LocalServer;
 use support::wait::{DEADLINE, runtime};

@@ -2,11 +2,11 @@
 
 use super::{begin_put, client, error, eventually, node_id, ok, rpc, rpc_address, started};
 use crate::consul::run::pods::FAILED;
+use convene_cluster::model::AgentState;
 use convene_consul::gossip::{Encryption, MemberState, exchange};
 use convene_consul::log::LogPattern;
 use convene_consul::serf_snapshot::{SERF_SNAPSHOT_FILE, parse_serf_snapshot};
 use convene_consul::{Error, Member};
-use convene_doctor::cluster::AgentState;
 use nix::sys::signal::Signal::{SIGINT, SIGTERM};
 use std::fs;
 use support::command::consul_binary;

@@ -4,9 +4,9 @@ use super::{
     begin_put, client, error, eventually, node_id, ok, rpc, rpc_address, start, started,
     write_peers_json,
 };
+use convene_cluster::model::AgentState;
 use convene_consul::Error;
 use convene_consul::raft_files::{LogStore, RaftFiles, Snapshot};
-use convene_doctor::cluster::AgentState;
 use nix::sys::signal::Signal;
 use reqwest::Method;
 use serde_json::json;

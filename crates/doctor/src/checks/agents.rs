@@ -8,7 +8,9 @@ use super::log_search::{last_errors, server_join_error};
 use super::pods::blocks_rollout;
 use super::setup::{has_stable_addresses, lacks_token, per_pod_service};
 use super::wiring::has_not_formed;
-use crate::cluster::{AgentState, Member, RaftRole, Server, View, Voter, WriteAvailability, names};
+use convene_cluster::model::{
+    AgentState, Member, RaftRole, Server, View, Voter, WriteAvailability, names,
+};
 use convene_consul::Version;
 use convene_consul::log::LogPattern;
 use convene_consul::quorum::{is_majority, quorum_size};

@@ -2,9 +2,9 @@
 
 use super::check::Finding;
 use super::commands;
-use crate::cluster::View;
-use crate::cluster::other_pods::{has_service_annotation, runs_sync};
-use crate::cluster::slow::{SETTLE_TIME, has_failed_to_start};
+use convene_cluster::model::View;
+use convene_cluster::model::other_pods::{has_service_annotation, runs_sync};
+use convene_cluster::model::slow::{SETTLE_TIME, has_failed_to_start};
 use convene_kubernetes::pod::{container_statuses, has_terminated, is_ready};
 use convene_report::advice;
 use k8s_openapi::api::core::v1::Pod;

@@ -2,7 +2,7 @@
 
 use super::check::Finding;
 use super::commands;
-use crate::cluster::View;
+use convene_cluster::model::View;
 use convene_kubernetes::pod::{AUTO_REPAIR, annotation};
 use convene_pod::{Form, values};
 

@@ -2,7 +2,7 @@
 
 use super::check::Finding;
 use super::commands;
-use crate::cluster::View;
+use convene_cluster::model::View;
 use k8s_openapi::jiff::SignedDuration;
 use kube::ResourceExt;
 use serde_json::json;

@@ -2,7 +2,7 @@
 
 use super::check::Finding;
 use super::commands;
-use crate::cluster::View;
+use convene_cluster::model::View;
 use convene_report::advice;
 
 /// Finds servers whose name the leader's catalog lists with another node ID. Consul never replaces

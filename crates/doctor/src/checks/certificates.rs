@@ -4,7 +4,7 @@ use super::check::Finding;
 use super::commands;
 use super::log_search::{recent_log_line_where, repeated_log_line};
 use super::wiring::diagnosed_by_servers;
-use crate::cluster::{Server, View, names};
+use convene_cluster::model::{Server, View, names};
 use convene_consul::log::{LogPattern, sender_ip};
 use convene_network::certificate::{CA_EXPIRY_WARNING, REISSUE_COMMAND, REISSUE_PRECAUTION};
 use convene_pod::volumes::{mount_at, volume_of};

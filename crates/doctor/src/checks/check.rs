@@ -2,7 +2,7 @@
 
 use super::Problem;
 use super::log_search::merge_shared;
-use crate::cluster::{PodState, Server, View};
+use convene_cluster::model::{PodState, Server, View};
 use convene_pod::checks::may_get_token_from_script;
 use convene_report::{Advice, Reason};
 use serde::Serialize;

@@ -3,7 +3,7 @@
 use super::check::Finding;
 use super::commands;
 use super::manifests::cluster_size;
-use crate::cluster::View;
+use convene_cluster::model::View;
 use convene_kubernetes::pod::{container_statuses, has_terminated, is_terminating};
 use convene_pod::{Agent, agent_container, runs_consul};
 use convene_report::advice;

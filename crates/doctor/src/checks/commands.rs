@@ -19,15 +19,13 @@ pub(super) use inspect::*;
 pub(super) use objects::*;
 pub(super) use rollout::*;
 
-use crate::cluster::View;
-use crate::cluster::slow::SETTLE_TIME;
-use crate::kubectl::quoted;
+use convene_cluster::invocation::cluster_flags;
+pub(super) use convene_cluster::invocation::{convene_command, rescue_command};
+use convene_cluster::model::View;
+use convene_cluster::model::slow::SETTLE_TIME;
 use convene_consul::quorum::is_majority;
-use convene_kubernetes::this_pod::is_in_pod;
-use convene_pod::shell::is_convene;
 use convene_report::{Advice, advice};
 use serde_json::Value;
-use std::path::Path;
 
 /// The comment that precedes every patch command.
 pub const UPDATE_MANIFEST_HINT: &str =
@@ -71,21 +69,6 @@ pub fn rescue_with(view: &View, flag: &str, condition: &str) -> Advice {
     Advice::command(format!("{} {flag}", rescue_command(view))).only_if(condition)
 }
 
-/// Returns the `convene rescue` command for these servers.
-pub fn rescue_command(view: &View) -> String {
-    convene_command(view, "rescue")
-}
-
-/// Returns a command of convene's CLI for these servers. `words` must already be quoted.
-pub fn convene_command(view: &View, words: &str) -> String {
-    let (flags, namespace) = (cluster_flags(view), &view.kubectl.namespace);
-    format!(
-        "{} {words}{flags} --namespace={namespace} {}",
-        convene_invocation(),
-        view.name
-    )
-}
-
 /// Returns the fix for servers that have no leader.
 pub fn wait_or_rescue(view: &View) -> Advice {
     // Advise only waiting if the running servers need the slow ones to reach a majority.
@@ -102,19 +85,6 @@ pub fn wait_or_rescue(view: &View) -> Advice {
         format!("some servers have just started, so first wait {seconds} s"),
         rescue(view)
     ]
-}
-
-/// Returns the command that the user invokes convene with. Inside a Pod this is plain `convene`:
-/// the container has no `kubectl`, so the command must be run on the user's workstation.
-fn convene_invocation() -> String {
-    let argv0 = std::env::args().next().unwrap_or_default();
-    if Path::new(&argv0).ends_with("kubectl-convene") {
-        "kubectl convene".to_owned()
-    } else if is_convene(&argv0) && !is_in_pod() {
-        quoted(&argv0)
-    } else {
-        "convene".to_owned()
-    }
 }
 
 /// Formats JSON as one shell word.
@@ -149,14 +119,6 @@ fn plain_kubectl(view: &View) -> String {
     } else {
         "kubectl".to_owned()
     }
-}
-
-fn cluster_flags(view: &View) -> String {
-    view.kubectl
-        .cluster_flags()
-        .iter()
-        .map(|flag| format!(" {}", quoted(flag)))
-        .collect()
 }
 
 /// Returns the command that runs `command` in the Consul container of a server.

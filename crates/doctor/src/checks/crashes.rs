@@ -3,9 +3,9 @@
 use super::check::Finding;
 use super::commands::{self, doubled};
 use super::liveness::probe_kills_servers;
-use crate::cluster::slow::missing_object;
-use crate::cluster::{PodState, Server, View};
-use crate::collect::pod::{is_out_of_memory, last_termination};
+use convene_cluster::collect::pod::{is_out_of_memory, last_termination};
+use convene_cluster::model::slow::missing_object;
+use convene_cluster::model::{PodState, Server, View};
 use convene_consul::log::LogPattern;
 use convene_report::{Advice, Reason, advice};
 use k8s_openapi::api::core::v1::Event;

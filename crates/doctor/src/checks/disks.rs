@@ -4,7 +4,7 @@
 use super::check::Finding;
 use super::commands::{self, doubled};
 use super::log_search::recent_log_line;
-use crate::cluster::{PodState, Server, View, names};
+use convene_cluster::model::{PodState, Server, View, names};
 use convene_consul::log::LogPattern;
 use convene_consul::recovery::WAL_SEGMENT_SIZE;
 use convene_kubernetes::LogLine;

@@ -1,12 +1,15 @@
 //! A healthy cluster built from `deploy/server`, and the mutations that the checks' tests share.
 
+#[path = "../../../cluster/src/fixtures.rs"]
+mod shared;
+
 use super::{Check, Severity};
 pub use super::{Finding, examine};
-use crate::agent::RuntimeConfig;
-pub use crate::cluster::*;
-pub use crate::collect::{self, view_of};
-pub use crate::fixtures::*;
 pub use crate::show;
+pub use convene_cluster::collect::{self, view_of};
+use convene_cluster::model;
+use convene_cluster::model::RuntimeConfig;
+pub use convene_cluster::model::*;
 pub use convene_kubernetes::LogLine;
 pub use convene_report::Reason;
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -15,6 +18,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 pub use serde_json::{Value, json};
+pub use shared::*;
 use std::net::SocketAddr;
 use std::sync::LazyLock;
 

@@ -2,8 +2,8 @@
 //! so two clusters can merge when Pod IPs are reused.
 
 use super::check::Finding;
-use crate::cluster::View;
-use crate::cluster::other_pods::{agent_of, has_consul_container};
+use convene_cluster::model::View;
+use convene_cluster::model::other_pods::{agent_of, has_consul_container};
 use convene_consul::config::source::Source;
 use convene_kubernetes::pod::{addresses, has_terminated};
 use convene_pod::Agent;
@@ -141,7 +141,7 @@ pub(super) mod tests {
             let is_reported = reported_checks(&view).contains(&"ForeignServers");
             assert_eq!(is_reported, is_foreign, "{discover} {flag}");
             assert_eq!(show::status_json(&view, &examine(&view))["raft_peers"], 6);
-            assert!(show::status(&view).contains("3 of 6"));
+            assert!(convene_cluster::status::summary(&view).contains("3 of 6"));
         }
         let mut view = example_cluster(3);
         add_remote_peers(&mut view, "statefulset", "-retry-join=consul");

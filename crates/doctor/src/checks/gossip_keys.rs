@@ -1,7 +1,7 @@
 //! Detects the differences between gossip keys that no Consul command can repair: a key that only
 //! some servers have, and a rotation that a server has missed.
 
-use crate::cluster::{Server, View, names};
+use convene_cluster::model::{Server, View, names};
 use convene_consul::quorum::is_majority;
 
 /// Returns the servers whose configured key is the leader's primary key, but whose keyring lacks

@@ -6,7 +6,7 @@ use super::check::Finding;
 use super::commands;
 use super::services::headless_service;
 use super::wiring::has_not_formed;
-use crate::cluster::{PodState, Server, View};
+use convene_cluster::model::{PodState, Server, View};
 use convene_consul::config::ports::SERF_PORT;
 use convene_pod::discovery::{is_headless, publishes_not_ready, service_selects};
 use convene_report::{Advice, advice};
@@ -70,9 +70,9 @@ fn can_join_through(view: &View, server: &Server, service: &Service) -> bool {
 #[cfg(test)]
 pub(super) mod tests {
     use super::hiding_service;
-    use crate::agent::settings::Settings;
     use crate::checks::fixtures::*;
     use crate::checks::wiring::tests::never_bootstrapped;
+    use convene_cluster::model::Settings;
 
     /// Returns three servers that wait for five, behind the ClusterIP Service `seed`.
     pub fn hidden_servers() -> View {

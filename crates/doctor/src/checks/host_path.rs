@@ -3,8 +3,8 @@
 use super::check::Finding;
 use super::commands;
 use super::zones::HOSTNAME_LABEL;
-use crate::cluster::objects::find_named;
-use crate::cluster::{Server, View};
+use convene_cluster::model::objects::find_named;
+use convene_cluster::model::{Server, View};
 use convene_kubernetes::pod::container_statuses;
 use convene_pod::checks;
 use convene_report::{Advice, Reason};

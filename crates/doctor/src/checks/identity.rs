@@ -3,7 +3,7 @@
 use super::check::Finding;
 use super::commands;
 use super::logs::rejected_server;
-use crate::cluster::{Server, Settings, View, names};
+use convene_cluster::model::{Server, Settings, View, names};
 use convene_consul::log::LogPattern;
 use convene_report::{Advice, Reason, advice};
 

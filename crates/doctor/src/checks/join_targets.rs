@@ -1,6 +1,6 @@
 //! Finds the join targets that may lead to servers outside the StatefulSet.
 
-use crate::cluster::{Server, View};
+use convene_cluster::model::{Server, View};
 use convene_consul::config::source::Source;
 use convene_pod::discovery::{hosts, is_pod_of};
 use std::collections::BTreeSet;

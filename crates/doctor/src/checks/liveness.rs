@@ -2,7 +2,7 @@
 
 use super::check::Finding;
 use super::commands;
-use crate::cluster::View;
+use convene_cluster::model::View;
 use convene_consul::log::LogPattern;
 use convene_pod::ProbeKind;
 use convene_report::{Advice, advice};

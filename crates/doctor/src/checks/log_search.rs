@@ -1,7 +1,7 @@
 //! Helpers for finding ongoing problems in the servers' logs. A log line is *unresolved* if the
 //! agent has not completed an anti-entropy sync since logging it.
 
-use crate::cluster::{Server, View};
+use convene_cluster::model::{Server, View};
 use convene_consul::log::LogPattern;
 use convene_kubernetes::LogLine;
 use convene_kubernetes::pod::unmet_condition;

@@ -4,7 +4,7 @@
 use super::check::Finding;
 use super::commands::{self, UPDATE_MANIFEST_HINT};
 use super::setup::{is_plain, required_dns_service};
-use crate::cluster::{Server, View};
+use convene_cluster::model::{Server, View};
 use convene_pod::budget::{only_stateful_pods, selects_pod};
 use convene_pod::checks;
 use convene_pod::{Form, Setting, starts_in_parallel};

@@ -3,7 +3,7 @@
 use super::check::Finding;
 use super::commands;
 use super::manifests::cluster_size;
-use crate::cluster::{Server, View};
+use convene_cluster::model::{Server, View};
 use convene_consul::config::SERF_PORT;
 use convene_kubernetes::pod::annotation;
 use convene_pod::{Form, running_containers};

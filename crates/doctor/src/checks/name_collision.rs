@@ -1,7 +1,7 @@
 //! Finds objects of the user's that have the name of the cluster marker or the restart lock.
 
 use super::check::Finding;
-use crate::cluster::{Server, View};
+use convene_cluster::model::{Server, View};
 use convene_kubernetes::ownership::{MarkerOwnership, lock_collision};
 use convene_kubernetes::stateful_set::{lock_name, marker_name};
 use convene_pod::Form;

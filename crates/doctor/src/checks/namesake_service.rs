@@ -4,8 +4,8 @@
 
 use super::check::Finding;
 use super::commands;
-use crate::agent::settings::Settings;
-use crate::cluster::View;
+use convene_cluster::model::Settings;
+use convene_cluster::model::View;
 use convene_kubernetes::pod::REACHABLE;
 use convene_pod::MIN_COVERED_REPLICAS;
 use convene_pod::discovery::{addresses_of_service, is_headless, selects_on_label};

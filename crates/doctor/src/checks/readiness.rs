@@ -6,8 +6,8 @@
 use super::check::Finding;
 use super::commands;
 use super::pods::why_not_running;
-use crate::cluster::slow::SETTLE_TIME;
-use crate::cluster::{InitContainer, PodState, Server, View};
+use convene_cluster::model::slow::SETTLE_TIME;
+use convene_cluster::model::{InitContainer, PodState, Server, View};
 use convene_kubernetes::pod::container_statuses;
 use convene_report::{Advice, advice};
 use k8s_openapi::jiff::SignedDuration;

@@ -3,7 +3,7 @@
 
 use super::check::Finding;
 use super::commands;
-use crate::cluster::{Server, View};
+use convene_cluster::model::{Server, View};
 use convene_kubernetes::stateful_set::marker_name;
 use convene_report::advice;
 use k8s_openapi::api::rbac::v1::Role;

@@ -3,7 +3,7 @@
 use super::check::Finding;
 use super::commands;
 use super::gossip_keys::servers_that_missed_key_rotation;
-use crate::cluster::{Server, View, names};
+use convene_cluster::model::{Server, View, names};
 use convene_kubernetes::pod::is_ready;
 use convene_report::{Advice, Reason, advice};
 use k8s_openapi::api::core::v1::PodSpec;

@@ -2,7 +2,7 @@
 
 use super::check::Finding;
 use super::commands;
-use crate::cluster::{Server, View};
+use convene_cluster::model::{Server, View};
 use convene_consul::log::LogPattern;
 use convene_pod::discovery::selects;
 use convene_report::Advice;

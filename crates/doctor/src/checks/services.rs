@@ -5,7 +5,7 @@ use super::commands;
 use super::manifests::has_multiple_servers;
 use super::namesake_service::has_other_purpose;
 use super::setup::{self, TOKEN_SECRET, has_stable_addresses, per_pod_service};
-use crate::cluster::{Server, View};
+use convene_cluster::model::{Server, View};
 use convene_kubernetes::pod::{addresses, is_terminating};
 use convene_pod::discovery::{cluster_ips, is_headless, publishes_not_ready, service_selects};
 use convene_pod::{Form, checks, running_containers};
@@ -308,9 +308,9 @@ pub fn pre_stop_leave(view: &View) -> Option<Finding> {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use crate::agent::settings::Settings;
     use crate::checks::fixtures::*;
     use crate::checks::server_port::tests::log_failed_vote_request;
+    use convene_cluster::model::Settings;
 
     pub const CASES: &[CheckCase] = &[
         (

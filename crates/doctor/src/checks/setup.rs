@@ -4,7 +4,7 @@ use super::check::Finding;
 use super::commands;
 use super::namesake_service::has_other_purpose;
 use super::role_coverage::may_have_role;
-use crate::cluster::{Server, View};
+use convene_cluster::model::{Server, View};
 use convene_kubernetes::pod::{REACHABLE, addresses};
 use convene_pod::discovery::{DiscoveryService, selects_on_label};
 use convene_pod::{Agent, Form, Setting, checks};

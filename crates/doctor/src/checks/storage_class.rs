@@ -1,8 +1,8 @@
 //! Explains a PVC that gets no volume, because its StorageClass does not exist.
 
 use super::commands;
-use crate::cluster::objects::{Objects, storage_class};
-use crate::cluster::{Server, View};
+use convene_cluster::model::objects::{Objects, storage_class};
+use convene_cluster::model::{Server, View};
 use convene_report::Advice;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;

@@ -7,8 +7,8 @@ use super::{
     name_collision, namesake_service, pods, readiness, role_coverage, secrets, server_port,
     services, setup, tokens, wiring, wrong_answers, zones,
 };
-use crate::cluster::slow::SETTLE_TIME;
-use crate::cluster::{View, WriteAvailability};
+use convene_cluster::model::slow::SETTLE_TIME;
+use convene_cluster::model::{View, WriteAvailability};
 use convene_report::Advice;
 
 macro_rules! checks {

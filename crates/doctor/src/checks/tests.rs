@@ -4,7 +4,7 @@ mod hidden_inputs;
 
 use super::fixtures::*;
 use super::*;
-use crate::cluster::other_pods;
+use convene_cluster::model::other_pods;
 use convene_report::{Layout, Step};
 use std::collections::BTreeSet;
 use std::process::Command;

@@ -5,7 +5,7 @@ use super::check::Finding;
 use super::commands;
 use super::wiring::diagnosed_by_servers;
 use super::{logs, setup};
-use crate::cluster::View;
+use convene_cluster::model::View;
 use convene_pod::checks::may_get_token_from_script;
 use convene_report::{Reason, advice};
 

@@ -7,7 +7,7 @@ use super::check::Finding;
 use super::commands;
 use super::log_search::not_ready_since;
 use super::manifests;
-use crate::cluster::{Diagnosis, PodState, Server, Storage, View};
+use convene_cluster::model::{Diagnosis, PodState, Server, Storage, View};
 use convene_kubernetes::pod::addresses;
 use convene_pod::checks::{self, Mistake};
 use convene_report::{Advice, Reason, advice};

@@ -6,7 +6,7 @@ use super::clients::client_count;
 use super::commands;
 use super::manifests::cluster_size;
 use super::setup::{env_from_variable_names, per_pod_service};
-use crate::cluster::{Server, View};
+use convene_cluster::model::{Server, View};
 use convene_pod::discovery::cluster_ips;
 use convene_pod::read_limit::{Obstacle, READ_LIMIT_VAR, is_declined, keeps_vote};
 use convene_pod::{Form, Setting, probes};
@@ -94,8 +94,8 @@ fn may_be_declined(view: &View) -> bool {
 #[cfg(test)]
 pub(super) mod tests {
     use super::READ_LIMIT_VAR;
-    use crate::agent::settings::Settings;
     use crate::checks::fixtures::*;
+    use convene_cluster::model::Settings;
 
     pub const CASES: &[CheckCase] = &[
         ("WrongAnswers", add_client_and_obstacle, |view| {

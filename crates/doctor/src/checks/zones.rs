@@ -3,7 +3,7 @@
 use super::check::Finding;
 use super::commands;
 use super::manifests::cluster_size;
-use crate::cluster::{Server, View};
+use convene_cluster::model::{Server, View};
 use convene_consul::quorum::is_majority;
 use convene_kubernetes::zones::{ZONE, constraint};
 use convene_report::advice;

@@ -4,7 +4,7 @@ use super::health::health_problems;
 use super::situation::{RuleResult, Situation};
 use crate::action::{Blocker, RescueStep};
 use crate::token::token_advice;
-use convene_doctor::cluster::View;
+use convene_cluster::model::View;
 
 /// Fails if the cluster is unhealthy, and ACLs have denied one of the `skipped` steps. Waiting for
 /// the result of such a step is pointless.

@@ -5,8 +5,8 @@ use super::situation::{RuleResult, Situation, holds_for_majority};
 use super::start::can_restart;
 use crate::action::{Action, Blocker, Loss, Milestone, RescueStep};
 use crate::history::ActionErrorKind;
+use convene_cluster::model::{View, Voter};
 use convene_doctor::checks::servers_not_tracking_leader;
-use convene_doctor::cluster::{View, Voter};
 
 /// Whether the leader keeps quorum without a lost voter. The new server at that voter's address
 /// responds in its place, and the leader may depend on those responses.

@@ -14,12 +14,12 @@ use super::situation::{
 use super::start::{can_reach_disk, manual_scale_advice};
 use crate::action::{Action, Blocker, Loss, Needs, RescueStep};
 use crate::token::token_advice;
+use convene_cluster::kubectl::quoted;
+use convene_cluster::model::loss::ServerData;
+use convene_cluster::model::{PodState, Server, Storage, Voter, names};
 use convene_consul::quorum::is_majority;
 use convene_consul::recovery::space_for_recovery;
 use convene_consul::survivors::{OldVolume, not_fenced_warning};
-use convene_doctor::cluster::loss::ServerData;
-use convene_doctor::cluster::{PodState, Server, Storage, Voter, names};
-use convene_doctor::kubectl::quoted;
 use convene_kubernetes::stateful_set::marker_name;
 use k8s_openapi::jiff::SignedDuration;
 use std::collections::BTreeSet;

@@ -2,8 +2,8 @@
 
 use super::situation::{RuleResult, Situation, server_names};
 use crate::action::{Action, Blocker, Needs};
+use convene_cluster::model::DiskState;
 use convene_doctor::checks::{Problem, is_found};
-use convene_doctor::cluster::DiskState;
 use k8s_openapi::jiff::SignedDuration;
 
 /// Saves the data and stops the rescue if a disk is full. No action frees space, and most would

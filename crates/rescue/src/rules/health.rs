@@ -2,10 +2,10 @@
 
 use crate::action::Milestone;
 use crate::history::RescueHistory;
+use convene_cluster::model::{AgentState, PodState, Server, View, Voter, WriteAvailability};
 use convene_consul::quorum::is_majority;
 use convene_consul::survivors::OldVolume;
 use convene_doctor::checks::{Problem, is_found};
-use convene_doctor::cluster::{AgentState, PodState, Server, View, Voter, WriteAvailability};
 
 /// The Serf status of a failed member.
 pub const SERF_FAILED: u8 = 4;

@@ -2,7 +2,7 @@
 
 use super::situation::{RuleResult, Situation};
 use crate::action::{Action, Blocker, RescueStep};
-use convene_doctor::cluster::{PodState, View};
+use convene_cluster::model::{PodState, View};
 
 /// Puts the deletion of leftover helper Pods before a plan, because a helper keeps its server from
 /// mounting the volume on another node.

@@ -4,9 +4,9 @@ use super::situation::{RuleResult, Situation, holds_for_majority, server_names};
 use super::start::can_restart;
 use crate::action::{Action, Blocker, Loss};
 use crate::history::ActionErrorKind;
+use convene_cluster::model::loss::ServerData;
+use convene_cluster::model::{Server, View, names};
 use convene_doctor::checks::{KeySplit, Problem, is_found, servers_that_missed_key_rotation};
-use convene_doctor::cluster::loss::ServerData;
-use convene_doctor::cluster::{Server, View, names};
 use std::cmp::Reverse;
 
 /// Moves aside a gossip key that is no longer configured. Consul keeps using its keyring file after

@@ -6,8 +6,8 @@
 use super::situation::{RuleResult, Situation, server_names};
 use crate::action::{Action, Blocker, Consent, Loss, Needs};
 use crate::token::token_advice;
-use convene_doctor::checks::rescue_command;
-use convene_doctor::cluster::{DataCounts, RaftRole, Server, names};
+use convene_cluster::invocation::rescue_command;
+use convene_cluster::model::{DataCounts, RaftRole, Server, names};
 use k8s_openapi::jiff::SignedDuration;
 use std::cmp::Reverse;
 
@@ -252,7 +252,7 @@ pub fn require_space(server: &Server, needed: u64, why: &str) -> Result<(), Bloc
 #[cfg(test)]
 mod tests {
     use crate::fixtures::*;
-    use convene_doctor::cluster::WriteAvailability;
+    use convene_cluster::model::WriteAvailability;
 
     fn merge_plan(servers: &[usize], to_suspend: &[usize], source: usize) -> PlanOutcome {
         let merge_split = Action::MergeSplit {

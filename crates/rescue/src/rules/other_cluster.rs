@@ -2,7 +2,7 @@
 
 use super::situation::{RuleResult, Situation, server_names};
 use crate::action::{Blocker, Needs};
-use convene_doctor::checks::rescue_command;
+use convene_cluster::invocation::rescue_command;
 use convene_report::Reason;
 use k8s_openapi::jiff::SignedDuration;
 

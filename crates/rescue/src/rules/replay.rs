@@ -10,13 +10,13 @@
 use super::situation::{RuleResult, Situation};
 use crate::action::{Action, Blocker, Loss, RescueStep};
 use crate::history::{ActionError, ActionErrorKind};
+use convene_cluster::model::Server;
 use convene_consul::Version;
 use convene_consul::log::LogPattern;
 use convene_consul::raft_files::{
     CHUNKED_ENTRY_PROBLEM, DAMAGED_LOG_PROBLEM, ELECTION_ADVICE, Replay,
 };
 use convene_consul::recovery::{self, recovery_drops_entries};
-use convene_doctor::cluster::Server;
 
 /// What happens to the intentions, proxies and configuration entries in the forced leader's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,8 +2,8 @@
 
 use super::situation::{RuleResult, Situation, server_names};
 use crate::action::{Action, Blocker, Milestone};
+use convene_cluster::model::{PodState, RaftRole, Server, View, names};
 use convene_consul::log::LogPattern;
-use convene_doctor::cluster::{PodState, RaftRole, Server, View, names};
 use k8s_openapi::jiff::SignedDuration;
 use serde_json::Value;
 

@@ -4,11 +4,11 @@
 use crate::action::{Blocker, Loss, Needs, RescueStep};
 use crate::history::{RescueHistory, RescueRequest};
 use crate::token::token_advice;
+use convene_cluster::model::loss::ServerData;
+use convene_cluster::model::{PodState, Server, View, Voter, names};
 use convene_consul::quorum::is_majority;
 use convene_consul::survivors::newest;
 use convene_doctor::checks::known_cause;
-use convene_doctor::cluster::loss::ServerData;
-use convene_doctor::cluster::{PodState, Server, View, Voter, names};
 use k8s_openapi::jiff::SignedDuration;
 use std::collections::BTreeSet;
 

@@ -4,10 +4,10 @@
 use super::situation::{RuleResult, Situation, server_names};
 use crate::action::{Action, Blocker, RescueStep};
 use crate::history::ActionErrorKind;
+use convene_cluster::model::loss::ServerData;
+use convene_cluster::model::{Known, PodState, Server, Storage, View, names};
 use convene_consul::log::LogPattern;
 use convene_doctor::checks::servers_with_sealed_log;
-use convene_doctor::cluster::loss::ServerData;
-use convene_doctor::cluster::{Known, PodState, Server, Storage, View, names};
 use kube::ResourceExt;
 
 /// The replica count for a new cluster.

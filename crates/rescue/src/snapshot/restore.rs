@@ -4,12 +4,12 @@ use super::{WITHOUT_CLI, api, denial, describe, failed_test_write, no_server_res
 use crate::archive::Snapshot;
 use crate::signals::InterruptSignals;
 use crate::transfer::{Upload, check_snapshot};
+use convene_cluster::collect::Collector;
+use convene_cluster::invocation::{convene_command, rescue_command};
+use convene_cluster::model::{DataCounts, View};
+use convene_cluster::status;
 use convene_consul::AgentClient;
 use convene_consul::credentials::Secret;
-use convene_doctor::checks::{convene_command, rescue_command};
-use convene_doctor::cluster::{DataCounts, View};
-use convene_doctor::collect::Collector;
-use convene_doctor::show;
 use convene_report::terminal::{fitted, print};
 use convene_report::{Advice, Failure, Layout, Reason, advice, quoted, terminal};
 use std::path::Path;
@@ -51,7 +51,7 @@ pub async fn preview_restore(
     file: &VerifiedFile<'_>,
 ) -> Result<(), Failure> {
     let view = collector.collect().await?;
-    print(show::status_with_header(&view));
+    print(status::summary_with_header(&view));
     let destination = destination(&collector, &view, file.path).await?;
     let counts = DataCounts::query(&destination.api).await;
     print(fitted(&format!(

@@ -2,10 +2,10 @@
 
 use super::{api, describe, failed_test_write, no_server_responds, rejection};
 use crate::transfer::{DATA_TIMEOUT, DownloadError, download_snapshot};
+use convene_cluster::collect::Collector;
+use convene_cluster::invocation::rescue_command;
+use convene_cluster::model::{Server, View, WriteAvailability};
 use convene_consul::http::Consistency;
-use convene_doctor::checks::rescue_command;
-use convene_doctor::cluster::{Server, View, WriteAvailability};
-use convene_doctor::collect::Collector;
 use convene_report::terminal::{fitted, print};
 use convene_report::{Failure, Reason};
 use std::path::Path;

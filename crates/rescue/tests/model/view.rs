@@ -1,7 +1,7 @@
 //! Builds a view containing exactly what `tools::collect` could observe of the model.
 
 use super::world::{self, RescueWorld, SERVERS, ServerFault};
-use convene_doctor::cluster::{
+use convene_cluster::model::{
     AgentState, Claim, DataCounts, DiskState, Known, Member, PodState, Rollout, Server, Storage,
     View,
 };

@@ -4,7 +4,7 @@
 use super::events::WorldEvent;
 use super::schedule::Move;
 use super::world::{RescueWorld, ServerFault};
-use convene_doctor::cluster::{DataCounts, Known, PodState, Storage, View, WriteAvailability};
+use convene_cluster::model::{DataCounts, Known, PodState, Storage, View, WriteAvailability};
 use convene_rescue::{
     Action, Loss, RescueDecision, RescueHistory, RescueRequest, RescueStep, next, plan,
 };

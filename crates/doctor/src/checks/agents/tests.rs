@@ -482,7 +482,7 @@ fn lower_expect_is_advised_only_if_every_join_target_is_the_stateful_sets_own() 
         let shared = json!({"metadata": {"name": "shared"}, "spec": {"selector": {"a": "b"}}});
         known(&mut view.objects.services).push(typed(shared));
         let flags = ["agent", "-retry-join=consul-server", "-retry-join", target];
-        view.servers[0].settings = crate::agent::settings::Settings::read(flags, []);
+        view.servers[0].settings = convene_cluster::model::Settings::read(flags, []);
         let finding = super::not_bootstrapped(&view).unwrap();
         let is_advised = finding.fix.to_string().contains("-bootstrap-expect=3");
         assert_eq!(is_advised, is_own, "{target}");

@@ -1,8 +1,8 @@
 //! The commands that run in a server's Pod.
 
 use super::{exec, kubectl_line, quoted_json};
-use crate::cluster::{Server, View};
-use crate::kubectl::quoted;
+use convene_cluster::kubectl::quoted;
+use convene_cluster::model::{Server, View};
 use convene_consul::env_var;
 use convene_consul::http::HTTP_PORT;
 use convene_report::{Advice, to_private_file};

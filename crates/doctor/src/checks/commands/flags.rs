@@ -2,7 +2,7 @@
 
 use super::rollout::with_rollout;
 use super::{kubectl, quoted_json};
-use crate::cluster::View;
+use convene_cluster::model::View;
 use convene_pod::arguments;
 use convene_report::{Advice, advice};
 use serde_json::{Value, json};

@@ -1,8 +1,8 @@
 //! The commands that only show something.
 
 use super::{cluster_kubectl, kubectl};
-use crate::cluster::slow::SLOW_POD_TIMEOUT;
-use crate::cluster::{Server, View};
+use convene_cluster::model::slow::SLOW_POD_TIMEOUT;
+use convene_cluster::model::{Server, View};
 use convene_report::{Advice, Reason, advice};
 
 pub fn describe(view: &View, objects: &str) -> Advice {

@@ -3,8 +3,8 @@
 use super::{
     UPDATE_MANIFEST_HINT, cluster_kubectl, kubectl, kubectl_line, plain_kubectl, quoted_json,
 };
-use crate::cluster::View;
-use crate::kubectl::quoted;
+use convene_cluster::kubectl::quoted;
+use convene_cluster::model::View;
 use convene_report::{Advice, advice};
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! The commands that change the StatefulSet or replace its Pods.
 
 use super::{kubectl, kubectl_line, patch, quoted_json};
-use crate::cluster::{Server, View, WriteAvailability};
+use convene_cluster::model::{Server, View, WriteAvailability};
 use convene_report::{Advice, advice, to_private_file};
 use serde_json::{Value, json};
 

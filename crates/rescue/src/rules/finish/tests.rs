@@ -2,7 +2,7 @@
 
 use crate::fixtures::*;
 use crate::rules::health::SERF_FAILED;
-use convene_doctor::cluster::CatalogNode;
+use convene_cluster::model::CatalogNode;
 
 #[test]
 fn cluster_is_unhealthy_while_most_servers_with_data_are_unscheduled() {

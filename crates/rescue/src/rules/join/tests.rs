@@ -1,8 +1,8 @@
 //! Tests the rules that join servers.
 
 use crate::fixtures::*;
-use convene_doctor::cluster::KeyId;
-use convene_doctor::show;
+use convene_cluster::model::KeyId;
+use convene_cluster::status;
 
 #[test]
 fn joins_only_servers_that_cannot_outvote_the_newest_log() {
@@ -22,7 +22,7 @@ fn joins_only_servers_that_cannot_outvote_the_newest_log() {
             (outcome(&view), last_step_loss(&view)),
             (Ok(expected), Loss::Nothing)
         );
-        assert!(show::status(&view).contains("105"));
+        assert!(status::summary(&view).contains("105"));
     }
 }
 

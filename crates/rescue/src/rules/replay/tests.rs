@@ -3,9 +3,9 @@
 //! covers.
 
 use crate::fixtures::*;
+use convene_cluster::model::InitContainer;
 use convene_consul::raft_files::{DAMAGED_LOG_PROBLEM, ELECTION_ADVICE, Replay};
 use convene_consul::recovery::memory::ContainerMemory;
-use convene_doctor::cluster::InitContainer;
 
 const LOW_MEMORY: Option<ContainerMemory> = Some(ContainerMemory {
     limit: 200 * MB,

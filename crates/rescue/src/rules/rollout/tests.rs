@@ -2,7 +2,7 @@
 
 use super::replace_expect_of_one;
 use crate::fixtures::*;
-use convene_doctor::cluster::RescueRecord;
+use convene_cluster::model::RescueRecord;
 
 #[test]
 fn rolls_back_only_a_rollout_in_progress() {

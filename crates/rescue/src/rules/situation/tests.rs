@@ -1,8 +1,8 @@
 //! Tests when data counts as present, lost or unknown.
 
 use crate::fixtures::*;
-use convene_doctor::cluster::{InitContainer, RaftRole};
-use convene_doctor::collect::pod::attribute_exit_to_rescue;
+use convene_cluster::collect::pod::attribute_exit_to_rescue;
+use convene_cluster::model::{InitContainer, RaftRole};
 
 /// Records that the server's container terminated `seconds_ago`, after running for `run_seconds`.
 fn record_termination(
@@ -291,7 +291,7 @@ fn resumed_rescue_spares_the_new_data_of_an_emptied_server_for_an_hour() {
     for request in [lost(&[2]), by_address] {
         for (emptied, age, is_spared) in [(2, 3500, true), (2, 3600, false), (1, 60, false)] {
             let mut view = changed(healthy(3), |view| make_unresponsive(view, 2));
-            view.rescue_record = Some(convene_doctor::cluster::RescueRecord {
+            view.rescue_record = Some(convene_cluster::model::RescueRecord {
                 at: ago(age),
                 emptied: [name(emptied)].into(),
                 ..Default::default()

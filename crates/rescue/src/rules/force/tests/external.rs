@@ -1,7 +1,7 @@
 //! Tests when a voter outside the StatefulSet may be given up.
 
 use crate::fixtures::*;
-use convene_doctor::cluster::ExternalServer;
+use convene_cluster::model::ExternalServer;
 
 /// Only the first of three voters is in the StatefulSet. The second has a leader.
 fn partitioned() -> View {

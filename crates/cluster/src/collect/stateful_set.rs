@@ -1,7 +1,7 @@
 //! Reads a StatefulSet without losing the fields that are newer than the `k8s_openapi` types.
 
 use super::view_of;
-use crate::cluster::{Manifest, View};
+use crate::model::{Manifest, View};
 use convene_kubernetes::{Error, Kube};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::{Metadata, NamespaceResourceScope, Resource};

@@ -2,10 +2,10 @@
 
 use super::inspector::{Inspector, PodSession};
 use super::pod;
-use crate::cluster::objects::Objects;
-use crate::cluster::other_pods::has_consul_container;
-use crate::cluster::{ExternalServer, Server, View, Voter};
 use crate::kubectl::Kubectl;
+use crate::model::objects::Objects;
+use crate::model::other_pods::has_consul_container;
+use crate::model::{ExternalServer, Server, View, Voter};
 use convene_kubernetes::pod::{addresses, has_terminated};
 use convene_kubernetes::{Error, Kube};
 use convene_pod::discovery::{addresses_of_service, service_selects};

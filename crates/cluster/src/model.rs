@@ -14,7 +14,7 @@ pub mod loss;
 mod manifest;
 mod mounts;
 pub mod objects;
-pub(crate) mod other_pods;
+pub mod other_pods;
 mod raft;
 mod server;
 pub mod slow;
@@ -23,7 +23,7 @@ mod view;
 
 pub use crate::agent::data_counts::DataCounts;
 pub use crate::agent::settings::{KeyId, Settings};
-pub use crate::agent::{AgentState, CatalogNode};
+pub use crate::agent::{AgentState, CatalogNode, RuntimeConfig};
 pub use convene_consul::{Member, RaftServer};
 pub use diagnosis::{Diagnosis, DiscoverReport};
 pub use known::Known;

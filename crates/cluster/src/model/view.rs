@@ -138,7 +138,7 @@ impl View {
             .filter_map(|server| Some((server, server.agent.get()?)))
     }
 
-    pub(crate) fn runtime_configs(&self) -> impl Iterator<Item = &RuntimeConfig> {
+    pub fn runtime_configs(&self) -> impl Iterator<Item = &RuntimeConfig> {
         self.agents().flat_map(|(_, agent)| &agent.runtime_config)
     }
 

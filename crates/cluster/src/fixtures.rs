@@ -1,6 +1,7 @@
-//! Test helpers shared by the doctor checks and the rescue rules. Both crates compile this file.
+//! Test helpers shared by this crate and the tools built on it, which each compile this file.
+#![allow(dead_code, reason = "each crate uses only some of the helpers")]
 
-use super::cluster::{AgentState, DiskState, Known, Manifest, View};
+use super::model::{AgentState, DiskState, Known, Manifest, View};
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 use serde::de::DeserializeOwned;

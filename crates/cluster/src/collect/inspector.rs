@@ -7,9 +7,9 @@
 use super::files::Shell;
 use super::pod::blocking_init_container;
 use super::redact::read_log;
-use crate::cluster::objects::Objects;
-use crate::cluster::{AgentState, InitContainer, Known, PodState, Server, Settings};
 use crate::kubectl::{Kubectl, Tunnel};
+use crate::model::objects::Objects;
+use crate::model::{AgentState, InitContainer, Known, PodState, Server, Settings};
 use convene_consul::credentials::Secret;
 use convene_consul::http::Route;
 use convene_consul::{self as consul, AgentClient, rpc};

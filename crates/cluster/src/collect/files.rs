@@ -1,8 +1,8 @@
 //! Reads files in a server's container by running short shell commands through `kubectl exec`.
 
 use super::AGENT_PIDS;
-use crate::cluster::{DiscoverReport, DiskState, KeyId, Settings};
 use crate::kubectl::{self, Kubectl, quoted};
+use crate::model::{DiscoverReport, DiskState, KeyId, Settings};
 use convene_consul::LogPosition;
 use convene_consul::credentials::{Secret, Tls};
 use convene_consul::raft_files::{MOVED_SNAPSHOT, MovedSnapshot};

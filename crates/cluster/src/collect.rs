@@ -8,12 +8,12 @@ mod files;
 mod inspector;
 mod kubernetes;
 pub mod pod;
-pub(crate) mod redact;
+pub mod redact;
 mod stateful_set;
 
-use crate::cluster::objects::Objects;
-use crate::cluster::{DataCounts, Known, RaftRole, Server, View, WriteAvailability};
 use crate::kubectl::{Kubectl, connect, supports_interactive};
+use crate::model::objects::Objects;
+use crate::model::{DataCounts, Known, RaftRole, Server, View, WriteAvailability};
 use convene_consul::credentials::Secret;
 use convene_consul::{AgentClient, env_var};
 use convene_kubernetes::Kube;

@@ -1,8 +1,8 @@
 //! Repeats the readiness probe of the clients that run `sync`. Their Pods stay Ready for an hour
 //! after the probe has begun to fail.
 
-use crate::cluster::objects::Objects;
-use crate::cluster::other_pods::runs_sync;
+use crate::model::objects::Objects;
+use crate::model::other_pods::runs_sync;
 use convene_kubernetes::pod::is_ready;
 use convene_kubernetes::{Error, Kube};
 use convene_pod::ProbeKind;

@@ -5,9 +5,9 @@
 
 use super::pod;
 use super::redact::{read_log, redact_kubelet_message};
-use crate::cluster::objects::{Objects, find_named, storage_class};
-use crate::cluster::other_pods::keep_if_relevant;
-use crate::cluster::{Claim, Known, RescueRecord, Rollout, Server, Storage, View};
+use crate::model::objects::{Objects, find_named, storage_class};
+use crate::model::other_pods::keep_if_relevant;
+use crate::model::{Claim, Known, RescueRecord, Rollout, Server, Storage, View};
 use convene_kubernetes::ownership::{MarkerOwnership, is_restart_lock, released_claims};
 use convene_kubernetes::pod::{has_terminated, is_terminating};
 use convene_kubernetes::stateful_set::{lock_name, marker_name, ordinals};

@@ -1,7 +1,7 @@
 //! Derives a server's state from its Pod.
 
-use crate::cluster::slow::SETTLE_TIME;
-use crate::cluster::{PodState, Server};
+use crate::model::slow::SETTLE_TIME;
+use crate::model::{PodState, Server};
 use convene_kubernetes::pod::{
     addresses, has_condition, is_ready, is_terminating, phase, revision, unmet_condition,
 };
