@@ -3,8 +3,8 @@
 
 use super::doctor::collector;
 use crate::cli::tools::SnapshotCommand;
+use convene_operations::snapshot::{preview_restore, restore, save, until_interrupted, verify};
 use convene_report::{Code, Failure, Reason, terminal};
-use convene_rescue::snapshot::{preview_restore, restore, save, until_interrupted, verify};
 use std::fs::Metadata;
 use std::io;
 use std::path::Path;

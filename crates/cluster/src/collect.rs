@@ -28,6 +28,7 @@ use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use std::collections::BTreeMap;
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -324,6 +325,15 @@ impl Collector {
         self.sessions
             .get(server)?
             .api(self.inspector.token.as_ref())
+    }
+
+    /// Like [`Self::api`], but fails if no transport worked.
+    pub fn require_api(&self, server: &str) -> io::Result<AgentClient> {
+        self.api(server).ok_or_else(|| {
+            io::Error::other(format!(
+                "kubectl cannot connect to the HTTP API of {server}"
+            ))
+        })
     }
 
     /// The operator's ACL token.

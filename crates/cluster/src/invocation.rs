@@ -1,4 +1,4 @@
-//! Formats commands of convene's CLI that select the same servers as the running command.
+//! Formats the commands that the tools print, so that they select the same servers.
 
 use crate::model::View;
 use convene_kubernetes::this_pod::is_in_pod;
@@ -41,4 +41,21 @@ pub fn cluster_flags(view: &View) -> String {
         .iter()
         .map(|flag| format!(" {}", quoted(flag)))
         .collect()
+}
+
+/// Returns the command that exports the management token from the Secret of a known chart. It
+/// clears `CONSUL_HTTP_TOKEN_FILE`, which would take precedence.
+pub fn export_token_command(view: &View) -> Option<String> {
+    let secret = match view.name.strip_suffix("-server") {
+        Some(prefix) if view.objects.is_hashicorps_chart() => {
+            format!("{prefix}-bootstrap-acl-token")
+        }
+        _ if view.objects.consul_secure_pod.is_some() => "consul-management-acl".to_owned(),
+        _ => return None,
+    };
+    let get = ["get", "secret", &secret, "-o", "jsonpath={.data.token}"];
+    Some(format!(
+        "export CONSUL_HTTP_TOKEN_FILE= CONSUL_HTTP_TOKEN=$({} | base64 -d)",
+        view.kubectl.command_line(&get)
+    ))
 }

@@ -11,4 +11,7 @@ mod fixtures;
 pub mod invocation;
 pub mod kubectl;
 pub mod model;
+pub mod progress;
+pub mod signals;
 pub mod status;
+pub mod transfer;

@@ -1,16 +1,16 @@
 //! Executes an action's commands exactly as the plan printed them.
 
-use super::archive::content;
 use super::commands::{Archive, StepCommand};
 use super::history::{ActionError, ActionErrorKind};
-use super::transfer::{
-    DATA_TIMEOUT, DownloadError, STALL_TIMEOUT, Upload, download_snapshot, persist,
-};
 use convene_cluster::collect::Collector;
 use convene_cluster::kubectl::{self, FailureCause};
 use convene_cluster::model::slow::SLOW_POD_TIMEOUT;
+use convene_cluster::transfer::archive::content;
+use convene_cluster::transfer::{
+    DATA_TIMEOUT, DownloadError, STALL_TIMEOUT, Upload, download_snapshot, persist,
+};
+use convene_consul as consul;
 use convene_consul::http::acl::AclBootstrap;
-use convene_consul::{self as consul, AgentClient};
 use futures_util::future::join_all;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
@@ -96,7 +96,8 @@ pub async fn execute(command: &StepCommand, collector: &mut Collector) -> Result
             path,
             body,
         } => {
-            api(collector, server)?
+            collector
+                .require_api(server)?
                 .send(method.clone(), path, body.as_str(), WRITE_TIMEOUT)
                 .await?;
         }
@@ -106,18 +107,21 @@ pub async fn execute(command: &StepCommand, collector: &mut Collector) -> Result
             file,
         } => {
             create_directory_of(file)?;
-            download_snapshot(&api(collector, server)?, *consistency, DATA_TIMEOUT, file)
-                .await
-                .map_err(|error| match error {
-                    DownloadError::Consul(error) => ActionError::from(error),
-                    _ => {
-                        io::Error::other(format!("cannot save {}: {error}", file.display())).into()
-                    }
-                })?;
+            download_snapshot(
+                &collector.require_api(server)?,
+                *consistency,
+                DATA_TIMEOUT,
+                file,
+            )
+            .await
+            .map_err(|error| match error {
+                DownloadError::Consul(error) => ActionError::from(error),
+                _ => io::Error::other(format!("cannot save {}: {error}", file.display())).into(),
+            })?;
         }
         StepCommand::Restore { server, file } => {
             Upload::open(file)?
-                .restore(&api(collector, server)?)
+                .restore(&collector.require_api(server)?)
                 .await
                 .map_err(|error| ActionError {
                     kind: ActionErrorKind::RestoreSent,
@@ -125,22 +129,26 @@ pub async fn execute(command: &StepCommand, collector: &mut Collector) -> Result
                 })?;
         }
         StepCommand::CopyKeys { from, to } => {
-            api(collector, from)?
-                .copy_gossip_keys_to(&api(collector, to)?, WRITE_TIMEOUT)
+            collector
+                .require_api(from)?
+                .copy_gossip_keys_to(&collector.require_api(to)?, WRITE_TIMEOUT)
                 .await?
         }
         StepCommand::BootstrapAcls { server } => {
             let token = collector
                 .token()
                 .ok_or(io::Error::other("no ACL token is set"))?;
-            api(collector, server)?.bootstrap_acls_with(token).await?
+            collector
+                .require_api(server)?
+                .bootstrap_acls_with(token)
+                .await?
         }
         StepCommand::NewToken {
             server,
             reset,
             file,
         } => {
-            let api = api(collector, server)?;
+            let api = collector.require_api(server)?;
             let mut response = api.bootstrap_acls(WRITE_TIMEOUT).await?;
             if let AclBootstrap::ResetIndex(index) = response {
                 run_kubectl(&[reset.as_slice(), &[index.to_string()]].concat(), None).await?;
@@ -154,16 +162,6 @@ pub async fn execute(command: &StepCommand, collector: &mut Collector) -> Result
         }
     }
     Ok(())
-}
-
-/// Returns the client for a server's HTTP API.
-pub fn api(collector: &Collector, server: &str) -> io::Result<AgentClient> {
-    let api = collector.api(server);
-    api.ok_or_else(|| {
-        io::Error::other(format!(
-            "kubectl cannot connect to the HTTP API of {server}"
-        ))
-    })
 }
 
 async fn run_kubectl(arguments: &[String], input: Option<&Path>) -> Result<(), ActionError> {

@@ -2,140 +2,29 @@
 //! needs it, and often on a similar one where it must not fire. `tests/model` searches for cases
 //! that these tests miss.
 
+#[path = "../../cluster/src/fixtures/healthy.rs"]
+mod healthy;
 #[path = "../../cluster/src/fixtures.rs"]
 mod shared;
 
 pub use super::commands::{CommandBuilder, StepCommand};
 pub use super::*;
-use convene_cluster::collect::view_of;
 use convene_cluster::model;
 pub use convene_cluster::model::{
-    AgentState, Claim, DataCounts, DiskState, Known, PodState, RaftServer, Server, Storage, View,
+    AgentState, Claim, DataCounts, DiskState, Known, PodState, Server, Storage, View,
 };
 use convene_kubernetes::LogLine;
+pub use healthy::*;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 pub use raft::{ip, socket};
 pub use serde_json::{Value, json};
 pub use shared::*;
 
-/// One day in seconds.
-pub const DAY: i64 = 86_400;
 pub const MB: u64 = 1_000_000;
-
-/// Returns the time `seconds` before the view was collected.
-pub fn ago(seconds: i64) -> Timestamp {
-    "2026-12-22T12:00:00Z".parse::<Timestamp>().unwrap() - SignedDuration::from_secs(seconds)
-}
 
 /// Returns the time `seconds` after the view was collected.
 pub fn seconds_later(seconds: i64) -> Timestamp {
     ago(-seconds)
-}
-
-/// Returns the node ID of server `number`.
-pub fn id(number: usize) -> String {
-    format!("00000000-0000-0000-0000-{number:012}")
-}
-
-pub fn name(number: usize) -> String {
-    format!("consul-{number}")
-}
-
-pub fn names(numbers: &[usize]) -> Vec<String> {
-    numbers.iter().map(|number| name(*number)).collect()
-}
-
-/// A healthy cluster with PVCs, led by the first server.
-pub fn healthy(size: usize) -> View {
-    let container = json!({
-        "name": "consul", "image": "consul:1.22.6", "args": ["agent", "-bootstrap-expect=3"],
-        "readinessProbe": {}, "volumeMounts": [{"name": "data", "mountPath": "/consul/data"}],
-    });
-    let stateful_set = json!({
-        "metadata": {"name": "consul", "uid": "u"},
-        "spec": {
-            "replicas": size, "serviceName": "consul", "selector": {},
-            "template": {"metadata": {"labels": {"app": "consul"}}, "spec": {"containers": [container]}},
-            "volumeClaimTemplates": [{"metadata": {"name": "data"}}],
-        },
-        "status": {"replicas": size, "currentRevision": "new", "updateRevision": "new"},
-    });
-    let mut view = view_of(typed(stateful_set));
-    (view.kubectl.context, view.kubectl.namespace) = (Some("prod".into()), "consul".into());
-    view.now = ago(0);
-    view.rollout.numbers = [("old".into(), 1), ("new".into(), 2)].into();
-    view.servers = (0..size).map(|number| server(&view, number)).collect();
-    view
-}
-
-/// A healthy server of the cluster in `view`, with the first server as its leader.
-pub fn server(view: &View, number: usize) -> Server {
-    let ordinals = 0..view.servers.len();
-    let members: Vec<Value> = ordinals.clone()
-        .map(|number| json!({"Name": name(number), "Addr": ip(number), "Status": 1, "Tags": {"id": id(number), "build": "1.21.5:a"}}))
-        .collect();
-    let mut agent = AgentState {
-        leader: Some(socket(0)),
-        commits_writes: Some(true),
-        keys: Some(50),
-        members: typed(json!(members)),
-        last_log: Some((2, 100)),
-        cluster_id: Some("c1".into()),
-        ..AgentState::default()
-    };
-    set_voters(&mut agent, &ordinals.clone().collect::<Vec<_>>());
-    let pod = json!({"metadata": {"uid": "p"}, "spec": view.objects.pod_spec_of(&name(number))});
-    Server {
-        name: name(number),
-        ordinal: number as u32,
-        node_name: name(number),
-        node_id: Some(id(number)),
-        addresses: vec![ip(number)],
-        state: PodState::Running,
-        is_ready: true,
-        node: Some(format!("node-{number}")),
-        revision: Some("new".into()),
-        created: Some(ago(DAY)),
-        started: Some(ago(DAY)),
-        start_count: 1,
-        storage: Storage::Claim(Claim {
-            name: format!("data-{}", name(number)),
-            created: ago(100 * DAY + 5),
-            has_source: false,
-            volume: Some(format!("pv-{number}")),
-            nodes: Known::Is(None),
-            is_replaceable: false,
-        }),
-        disk: Known::Is(DiskState {
-            has_raft_dir: true,
-            first_start: Some(ago(100 * DAY)),
-            members: ordinals
-                .map(|number| (name(number), vec![ip(number)]))
-                .collect(),
-            ..DiskState::default()
-        }),
-        agent: Known::Is(agent),
-        pod: typed(pod),
-        ..Server::default()
-    }
-}
-
-/// Sets the agent's Raft configuration.
-pub fn set_voters(agent: &mut AgentState, voters: &[usize]) {
-    agent.peers = voters.iter().map(|voter| socket(*voter)).collect();
-    agent.raft = Some(
-        voters
-            .iter()
-            .map(|&voter| RaftServer {
-                id: id(voter),
-                node: name(voter),
-                address: socket(voter).to_string(),
-                leader: false,
-                voter: true,
-                last_index: 0,
-            })
-            .collect::<Vec<_>>(),
-    );
 }
 
 pub fn claim(server: &mut Server) -> &mut Claim {

@@ -13,12 +13,9 @@
 //! A *view* is the cluster's state as collected at one moment. [`plan`] and [`next`] are pure
 //! functions of a view, so the model in `tests/model` can exercise them too. `commands.rs`
 //! translates actions into commands, and `run.rs` collects views and executes steps.
-//!
-//! [`snapshot`] has the commands that only save or restore a snapshot, with the same transfers.
 
 mod action;
 mod annotation;
-mod archive;
 mod commands;
 mod execute;
 mod gitops;
@@ -27,11 +24,8 @@ mod next;
 mod progress;
 mod rules;
 mod run;
-mod signals;
-pub mod snapshot;
 mod text;
 mod token;
-mod transfer;
 
 pub use action::{Action, Blocker, Consent, Loss, Needs, RescueStep};
 pub use history::{ActionError, ActionErrorKind, RescueHistory, RescueRequest};

@@ -2,19 +2,20 @@
 //! carries out the decisions.
 
 use super::action::{Action, Blocker, Loss, Milestone, RescueStep};
-use super::archive::replay;
 use super::commands::{CommandBuilder, StepCommand};
 use super::execute::{execute, require_writable};
 use super::history::{ActionError, ActionErrorKind, RescueHistory, RescueRequest};
 use super::next::{RescueDecision, begin, explain_unhealthy, next};
-use super::progress::{REDRAW_INTERVAL, SaveProgress};
+use super::progress::SaveProgress;
 use super::rules::plan;
-use super::signals::InterruptSignals;
-use super::transfer::check_snapshot;
 use super::{annotation, text};
 use convene_cluster::collect::Collector;
 use convene_cluster::model::{RescueRecord, Server, View};
+use convene_cluster::progress::REDRAW_INTERVAL;
+use convene_cluster::signals::InterruptSignals;
 use convene_cluster::status;
+use convene_cluster::transfer::archive::replay;
+use convene_cluster::transfer::check_snapshot;
 use convene_report::terminal::{fitted, print, wrapped};
 use convene_report::{Code, Failure, Reason};
 use k8s_openapi::jiff::Timestamp;

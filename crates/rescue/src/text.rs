@@ -9,21 +9,18 @@ use super::rules::data_to_delete;
 use convene_cluster::kubectl::quoted;
 use convene_cluster::model::{PodState, View, names};
 use convene_cluster::status;
+use convene_cluster::transfer::RESTORE_HINT;
 use convene_doctor::checks::{Check, Finding, Problem, causes};
 use convene_doctor::show;
 use convene_report::terminal::{columns, fitted, wrapped};
 use std::path::Path;
 
 /// Points to the instructions for restoring from saved data.
-pub const RESTORE_HINT: &str = "To turn it into a snapshot, see docs/recovery.md#use-saved-data";
 /// The last line of a rescue that stops after its restore.
 pub const RESTORED: &str =
     "\nThe snapshot is restored. To finish, run the command without --restore";
 pub const DISCONNECTED: &str = "\nThe connection to Kubernetes failed or timed out, so the result \
     of this step is unknown. Its command may still be running.";
-pub const SLOW_RESTORE_HINT: &str = "   The restore is still running. Look for \"snapshot restore \
-    progress\" in the servers' logs. While the percentage grows, wait. If a server keeps logging \
-    100%, it is deadlocked: see docs/recovery.md#a-restore-deadlocks-a-server";
 /// The prefix of a shell comment in the plan.
 const COMMENT_PREFIX: &str = "   # ";
 

@@ -1,8 +1,9 @@
 //! Moves a snapshot between a local file and a server, for both `rescue` and `snapshot`.
 
-use super::archive::{ArchiveContent, Snapshot, content};
-use super::progress::{self, with_status};
-use super::text::{RESTORE_HINT, SLOW_RESTORE_HINT};
+pub mod archive;
+
+use crate::progress::{self, with_status};
+use archive::{ArchiveContent, Snapshot, content};
 use convene_consul::http::Consistency;
 use convene_consul::{self as consul, AgentClient};
 use convene_report::error_chain;
@@ -23,6 +24,10 @@ pub const DATA_TIMEOUT: Duration = Duration::from_secs(3600);
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a restore may take before the operator is told how to recognize a deadlock.
 const SLOW_RESTORE: Duration = Duration::from_secs(60);
+pub const RESTORE_HINT: &str = "To turn it into a snapshot, see docs/recovery.md#use-saved-data";
+const SLOW_RESTORE_HINT: &str = "   The restore is still running. Look for \"snapshot restore \
+    progress\" in the servers' logs. While the percentage grows, wait. If a server keeps logging \
+    100%, it is deadlocked: see docs/recovery.md#a-restore-deadlocks-a-server";
 
 #[derive(Debug, thiserror::Error)]
 pub enum DownloadError {

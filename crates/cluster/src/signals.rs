@@ -1,4 +1,4 @@
-//! Handles the signals that interrupt a rescue, so that it can stop between steps.
+//! Handles the signals that interrupt a command, so that it can stop between steps.
 
 use futures_util::FutureExt;
 use std::future::poll_fn;

@@ -7,13 +7,11 @@ mod save;
 pub use restore::{preview_restore, restore, verify};
 pub use save::save;
 
-use super::archive::Snapshot;
-use super::execute;
-use super::signals::InterruptSignals;
-use super::token::export_token_command;
 use convene_cluster::collect::Collector;
-use convene_cluster::invocation::convene_command;
+use convene_cluster::invocation::{convene_command, export_token_command};
 use convene_cluster::model::{View, WriteAvailability};
+use convene_cluster::signals::InterruptSignals;
+use convene_cluster::transfer::archive::Snapshot;
 use convene_consul::{self as consul, AgentClient};
 use convene_report::{Failure, Reason};
 
@@ -46,7 +44,7 @@ fn no_server_responds(view: &View) -> Failure {
 }
 
 fn api(collector: &Collector, server: &str) -> Result<AgentClient, Failure> {
-    execute::api(collector, server).map_err(|error| {
+    collector.require_api(server).map_err(|error| {
         let message = format!(
             "{error}. That API must listen on a TCP port, and you may need the permission to \
              port-forward. To use `kubectl exec` instead, see {WITHOUT_CLI}"

@@ -1,10 +1,10 @@
 //! Saves a snapshot of the most up-to-date server that can provide one.
 
 use super::{api, describe, failed_test_write, no_server_responds, rejection};
-use crate::transfer::{DATA_TIMEOUT, DownloadError, download_snapshot};
 use convene_cluster::collect::Collector;
 use convene_cluster::invocation::rescue_command;
 use convene_cluster::model::{Server, View, WriteAvailability};
+use convene_cluster::transfer::{DATA_TIMEOUT, DownloadError, download_snapshot};
 use convene_consul::http::Consistency;
 use convene_report::terminal::{fitted, print};
 use convene_report::{Failure, Reason};

@@ -1,13 +1,13 @@
 //! Replaces the data of a cluster that has a leader with a snapshot.
 
 use super::{WITHOUT_CLI, api, denial, describe, failed_test_write, no_server_responds, rejection};
-use crate::archive::Snapshot;
-use crate::signals::InterruptSignals;
-use crate::transfer::{Upload, check_snapshot};
 use convene_cluster::collect::Collector;
 use convene_cluster::invocation::{convene_command, rescue_command};
 use convene_cluster::model::{DataCounts, View};
+use convene_cluster::signals::InterruptSignals;
 use convene_cluster::status;
+use convene_cluster::transfer::archive::Snapshot;
+use convene_cluster::transfer::{Upload, check_snapshot};
 use convene_consul::AgentClient;
 use convene_consul::credentials::Secret;
 use convene_report::terminal::{fitted, print};

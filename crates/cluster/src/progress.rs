@@ -1,0 +1,54 @@
+//! Shows the progress of a long step.
+
+use convene_report::terminal::StatusLine;
+use std::pin::pin;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How often to redraw the bar.
+pub const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
+/// The width of the bar, in characters.
+const BAR_WIDTH: usize = 30;
+const MEGABYTE: u64 = 1_000_000;
+
+/// Runs `work`, and meanwhile keeps showing `status` on a terminal.
+pub async fn with_status<T>(status: impl Fn() -> String, work: impl Future<Output = T>) -> T {
+    let mut work = pin!(work);
+    loop {
+        let _line = StatusLine::show(&status());
+        if let Ok(result) = timeout(REDRAW_INTERVAL, &mut work).await {
+            return result;
+        }
+    }
+}
+
+/// Formats a number of transferred bytes, as a bar if the total is known.
+pub fn line(saved: u64, total: Option<u64>) -> String {
+    let megabytes = saved / MEGABYTE;
+    // The archive can exceed the estimate: tar adds headers, and the log keeps growing.
+    let Some(total) = total.map(|total| total.max(saved).max(1)) else {
+        return format!("   {megabytes} MB");
+    };
+    let bar = "#".repeat((saved * BAR_WIDTH as u64 / total) as usize);
+    format!(
+        "   [{bar:.<BAR_WIDTH$}] {megabytes} of {} MB",
+        total / MEGABYTE
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bar_is_proportional_to_saved_bytes() {
+        for (saved, total, filled_width) in [
+            (0, Some(0), 0),
+            (50, Some(100), 15),
+            (101, Some(100), 30),
+            (50, None, 0),
+        ] {
+            assert_eq!(line(saved, total).matches('#').count(), filled_width);
+        }
+    }
+}
