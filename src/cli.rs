@@ -3,6 +3,8 @@
 //! rescue. An empty variable is treated as unset.
 
 mod help;
+#[cfg(feature = "tools")]
+pub mod operations;
 #[cfg(feature = "controllers")]
 pub mod secrets;
 #[cfg(feature = "tools")]
@@ -124,6 +126,25 @@ pub enum Command {
     #[cfg(feature = "tools")]
     #[command(subcommand, arg_required_else_help = false)]
     Snapshot(tools::SnapshotCommand),
+    /// Take, list or restore the backups of convene's chart
+    ///
+    /// Runs the chart's Jobs, and shows their result.
+    #[cfg(feature = "tools")]
+    #[command(subcommand, arg_required_else_help = false)]
+    Backup(operations::BackupCommand),
+    /// Give a server an empty disk, and wait until it votes again
+    ///
+    /// Deletes its PVC and its Pod, but only if the other voters are a majority that has the data.
+    /// Without --yes, only prints a plan.
+    #[cfg(feature = "tools")]
+    ReplaceDisk(operations::ReplaceDiskArgs),
+    /// Replace a key, a token or the CA of convene's chart
+    ///
+    /// The first call adds the new credential, and names what you must update. The old one stays
+    /// valid until you retire it. Repeating a call finishes its work, and generates nothing new.
+    #[cfg(feature = "tools")]
+    #[command(subcommand, arg_required_else_help = false)]
+    Rotate(operations::RotateCommand),
     /// Recover from quorum loss using this server's data
     ///
     /// Run it manually on the server whose data you want to keep. Without --yes, only prints what

@@ -19,6 +19,8 @@ mod init;
 mod inject;
 mod install;
 mod leave;
+#[cfg(feature = "tools")]
+mod operations;
 mod recover;
 #[cfg(feature = "tools")]
 mod rescue;
@@ -66,6 +68,12 @@ pub async fn dispatch(command: Command) -> Result<ExitCode, Failure> {
         Command::Rescue(args) => rescue::rescue(&args).await,
         #[cfg(feature = "tools")]
         Command::Snapshot(command) => snapshot::snapshot(&command).await,
+        #[cfg(feature = "tools")]
+        Command::Backup(command) => operations::backup(&command).await,
+        #[cfg(feature = "tools")]
+        Command::ReplaceDisk(args) => operations::replace_disk(&args).await,
+        #[cfg(feature = "tools")]
+        Command::Rotate(command) => operations::rotate(&command).await,
         Command::Install { directory } => install::install(&directory).map(|()| ExitCode::SUCCESS),
         Command::Completions { shell } => Ok(completions::completions(shell)),
         Command::Version => Ok(version::version()),
@@ -77,9 +85,13 @@ fn needs_linux(command: &Command) -> bool {
     match command {
         Command::Completions { .. } | Command::Version => false,
         #[cfg(feature = "tools")]
-        Command::Doctor(_) | Command::Inject(_) | Command::Rescue(_) | Command::Snapshot(_) => {
-            false
-        }
+        Command::Doctor(_)
+        | Command::Inject(_)
+        | Command::Rescue(_)
+        | Command::Snapshot(_)
+        | Command::Backup(_)
+        | Command::ReplaceDisk(_)
+        | Command::Rotate(_) => false,
         _ => true,
     }
 }

@@ -31,6 +31,12 @@ const GROUPS: [(&str, &[(&str, &str)]); 3] = [
             ("doctor", "convene doctor -n consul"),
             ("rescue", "convene rescue -n consul"),
             ("snapshot", "convene snapshot save backup.snap -n consul"),
+            ("backup", "convene backup now -n consul"),
+            (
+                "replace-disk",
+                "convene replace-disk consul-server-2 -n consul",
+            ),
+            ("rotate", "convene rotate gossip-key -n consul"),
             (
                 "inject",
                 "convene inject -f consul.yaml --image=REGISTRY/convene:0.1.0 >consul.new",

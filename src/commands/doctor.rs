@@ -33,9 +33,21 @@ pub(super) async fn doctor(args: &DoctorArgs) -> Result<ExitCode, Failure> {
     Ok(super::exit_code(report.findings.is_empty()))
 }
 
-/// Creates a collector for the servers that the flags select. Shared with `rescue` and `snapshot`.
+/// Creates a collector for the servers that the flags select. Shared with the other tools.
 pub(super) async fn collector(args: &ClusterArgs) -> Result<Collector, Failure> {
-    let name = args.name.as_deref().or(args.stateful_set.as_deref());
+    collector_for(args, None).await
+}
+
+/// Like [`collector`], with the StatefulSet to use if the flags name none.
+pub(super) async fn collector_for(
+    args: &ClusterArgs,
+    default: Option<&str>,
+) -> Result<Collector, Failure> {
+    let name = args
+        .name
+        .as_deref()
+        .or(args.stateful_set.as_deref())
+        .or(default);
     Collector::new(Target {
         kubeconfig: args.kubeconfig.as_deref(),
         context: args.context.as_deref(),

@@ -114,15 +114,27 @@ impl Collector {
         })
     }
 
+    /// Reads only the StatefulSet.
+    pub async fn collect_stateful_set(&self) -> Result<View, Failure> {
+        let (kube, _status) = (&self.inspector.kube, waiting_for_kubernetes());
+        let Some(mut view) = fetch_view(kube, &self.name).await? else {
+            return Err(not_found(kube, &self.name).await);
+        };
+        view.kubectl = self.inspector.kubectl.clone();
+        Ok(view)
+    }
+
+    /// Reads the StatefulSet and its related objects, without querying any agent.
+    pub async fn collect_objects(&self) -> Result<View, Failure> {
+        let view = self.collect_stateful_set().await?;
+        let _status = waiting_for_kubernetes();
+        Ok(kubernetes::read(&self.inspector.kube, view).await?)
+    }
+
     /// Collects what is needed to determine whether Consul is available, and if not, why. Fails if
     /// the StatefulSet or its Pods cannot be read.
     pub async fn collect(&mut self) -> Result<View, Failure> {
-        let (kube, _status) = (&self.inspector.kube, waiting_for_kubernetes());
-        let Some(view) = fetch_view(kube, &self.name).await? else {
-            return Err(not_found(kube, &self.name).await);
-        };
-        let mut view = kubernetes::read(kube, view).await?;
-        view.kubectl = self.inspector.kubectl.clone();
+        let mut view = self.collect_objects().await?;
         self.query(&mut view, |_| true).await;
         // The responses are not simultaneous, so a leadership transfer can look like two leaders.
         // Query again to rule that out.

@@ -16,6 +16,11 @@ pub const YELLOW: Style = AnsiColor::Yellow.on_default().bold();
 
 /// Returns the status summary, headed by the context, namespace and StatefulSet.
 pub fn summary_with_header(view: &View) -> String {
+    format!("{}\n{}", header(view), summary(view))
+}
+
+/// Returns the line with the context, the namespace and the StatefulSet.
+pub fn header(view: &View) -> String {
     let mut parts = Vec::from_iter(
         view.kubectl
             .context
@@ -24,8 +29,7 @@ pub fn summary_with_header(view: &View) -> String {
     );
     parts.push(format!("namespace {}", view.kubectl.namespace));
     parts.push(format!("statefulset {}", view.name));
-    let header = terminal::headline(&parts, terminal_columns());
-    format!("{header}\n{}", summary(view))
+    terminal::headline(&parts, terminal_columns())
 }
 
 /// Returns the status summary: whether Consul accepts writes, and one line per server.

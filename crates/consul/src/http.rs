@@ -4,6 +4,7 @@ pub mod acl;
 mod agent;
 mod builder;
 mod endpoint;
+pub mod keyring;
 mod operator;
 mod request;
 pub(crate) mod services;

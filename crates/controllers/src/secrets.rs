@@ -13,15 +13,17 @@
 //!
 //! Anything else that the user created or modified is left alone. Each change is a single API
 //! request, so the controller can be stopped at any time.
+//!
+//! `convene rotate` replaces credentials through the public modules.
 
-mod acls;
-#[doc(hidden)]
+pub mod acls;
 pub mod ca;
-mod certificates;
-mod dns_token;
+pub mod certificates;
+pub mod credential;
+pub mod dns_token;
 mod gossip;
-mod objects;
-mod tokens;
+pub mod objects;
+pub mod tokens;
 
 use acls::Policies;
 use certificates::Hostnames;
@@ -60,8 +62,9 @@ const PENDING_CA_FILE: &str = "pending-ca.pem";
 /// An empty file that is created once a reconciliation has succeeded. The startup probe checks it.
 const COMPLETE_FILE: &str = "complete";
 
+/// Why a credential could not be read or written.
 #[derive(Debug, thiserror::Error)]
-enum Error {
+pub enum Error {
     #[error(transparent)]
     Kubernetes(#[from] kubernetes::Error),
     #[error(transparent)]
@@ -152,7 +155,7 @@ impl SecretsController {
                 Err(error) => {
                     let (reason, is_fatal) = error.reason_and_is_fatal();
                     if is_fatal {
-                        return Failure::from_error(reason, &error);
+                        return error.into();
                     }
                     // Repeat the warning periodically, because `convene doctor` only reads the last
                     // few minutes of the log.
@@ -362,7 +365,7 @@ impl SecretsController {
         old: &consul::credentials::Secret,
         tokens: &Tokens,
     ) {
-        let description = format!("Secret {}", tokens::MANAGEMENT_ACL_SECRET);
+        let description = tokens::description(tokens::MANAGEMENT_ACL_SECRET);
         let result = api
             .create_token(old, &tokens.management, Grant::Management, &description)
             .await;
@@ -432,6 +435,12 @@ fn write_private_file(path: &Path, text: &str) -> io::Result<()> {
     file.write_all(text.as_bytes())?;
     file.persist(path)?;
     Ok(())
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self::from_error(error.reason_and_is_fatal().0, &error)
+    }
 }
 
 impl Error {

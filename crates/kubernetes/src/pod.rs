@@ -100,3 +100,12 @@ pub fn mounts_pvc(pod: &PodSpec, claim: &str) -> bool {
     let mut sources = volumes.filter_map(|volume| volume.persistent_volume_claim.as_ref());
     sources.any(|source| source.claim_name == claim)
 }
+
+/// Returns the names of the Secrets in a Pod's volumes.
+pub fn mounted_secrets(pod: &PodSpec) -> impl Iterator<Item = &String> {
+    pod.volumes.iter().flatten().flat_map(|volume| {
+        let whole = volume.secret.iter().flat_map(|it| &it.secret_name);
+        let sources = volume.projected.iter().flat_map(|it| &it.sources).flatten();
+        whole.chain(sources.filter_map(|it| Some(&it.secret.as_ref()?.name)))
+    })
+}

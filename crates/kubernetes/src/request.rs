@@ -36,7 +36,7 @@ const UNRESPONSIVE_PERIOD: Duration = Duration::from_secs(10);
 /// timeout. convene has to wait that long, because the API server abandons a write if its client
 /// disconnects.
 const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(10);
-const WRITE_VERBS: [&str; 3] = ["create", "update", "patch"];
+const WRITE_VERBS: [&str; 4] = ["create", "update", "patch", "delete"];
 /// The first delay of the exponential backoff.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(200);
 /// The timeout of one request by a CLI command, which may run over a slow link and reads long logs.

@@ -1,11 +1,14 @@
-//! Reads, lists, writes and watches objects.
+//! Reads, lists, writes, deletes and watches objects.
 
 use crate::request::Call;
 use crate::{Error, Kube, Object, TIMEOUT};
 use futures_util::Stream;
 use k8s_openapi::api::core::v1::{Event, Pod};
 use k8s_openapi::jiff::Timestamp;
-use kube::api::{GetParams, ListParams, LogParams, ObjectList, Patch, PatchParams, PostParams};
+use kube::api::{
+    DeleteParams, GetParams, ListParams, LogParams, ObjectList, Patch, PatchParams, PostParams,
+    Preconditions,
+};
 use kube::core::request::Error::SerializeBody;
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, Resource, ResourceExt};
@@ -115,12 +118,29 @@ impl Kube {
     /// Returns a container's log of the last ten minutes. For a container in `CrashLoopBackOff`,
     /// that is the log of its last run.
     pub async fn log(&self, pod: &str, container: &str) -> Result<Vec<LogLine>, Error> {
-        let params = LogParams {
-            container: Some(container.to_owned()),
+        let limits = LogParams {
             since_seconds: Some(LOG_SINCE_SECONDS),
             tail_lines: Some(LOG_TAIL_LINES),
-            timestamps: true,
             ..LogParams::default()
+        };
+        self.read_log(pod, container, limits).await
+    }
+
+    /// Like [`Self::log`], without a limit.
+    pub async fn whole_log(&self, pod: &str, container: &str) -> Result<Vec<LogLine>, Error> {
+        self.read_log(pod, container, LogParams::default()).await
+    }
+
+    async fn read_log(
+        &self,
+        pod: &str,
+        container: &str,
+        limits: LogParams,
+    ) -> Result<Vec<LogLine>, Error> {
+        let params = LogParams {
+            container: Some(container.to_owned()),
+            timestamps: true,
+            ..limits
         };
         let call = Call::new::<Pod>("read the log of", pod, Some(&self.namespace), |api| {
             api.logs(pod, &params)
@@ -196,6 +216,26 @@ impl Kube {
         });
         call.parse::<IgnoredAny>(&self.send_and_confirm_denial(&call).await?)
             .map(drop)
+    }
+
+    /// Deletes an object with its usual grace period, but never a successor of the same name. An
+    /// object that is already gone is no error. Only the operator's tools call this.
+    pub async fn delete<K: Object>(&self, object: &K) -> Result<(), Error> {
+        let name = object.name_any();
+        let params = DeleteParams::background().preconditions(Preconditions {
+            uid: object.uid(),
+            resource_version: None,
+        });
+        let call = Call {
+            may_be_missing: true,
+            ..Call::new::<K>("delete", &name, Some(&self.namespace), |api| {
+                api.delete(&name, &params)
+            })
+        };
+        match self.send(&call).await {
+            Ok(_) | Err(Error::Missing { .. } | Error::Conflict { .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 
     /// Watches a node's Pods, except completed ones. The stream reconnects with backoff after an

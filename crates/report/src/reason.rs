@@ -527,6 +527,33 @@ reasons! {
     /// The system could not start a process. To do: Check the container's PID and memory limits.
     CommandNotStarted => Unavailable,
 
+    // Reasons of `convene backup`, `convene replace-disk` and `convene rotate`.
+    /// The cluster lacks what the command needs, such as the Jobs or the Secrets of convene's
+    /// chart. To do: Use the alternative in the message.
+    SetupUnsupported => Usage,
+    /// The command timed out, or you pressed Ctrl-C. A Job or a restart that has started keeps
+    /// running. To do: Run the same command again.
+    OperationUnfinished => TryAgain,
+    /// A backup or restore Job failed or was deleted. To do: Follow the instructions in its log.
+    JobFailed => NeedsOperator,
+    /// Another restore was running, so the command only followed that one. To do: Run the command
+    /// again if you still need it.
+    RestoreInProgress => TryAgain,
+    /// Replacing the disk could cost data or the quorum, so nothing was deleted. To do: Follow the
+    /// instructions in the message.
+    DiskReplacementRefused => NeedsOperator,
+    /// A rotation needs all servers to be Ready. To do: Wait or repair them. For a stolen
+    /// credential or an expired CA, add `--force`.
+    ServersNotReady => TryAgain,
+    /// An earlier step of the rotation has not finished. To do: Run the command in the message.
+    RotationOutOfOrder => NeedsOperator,
+    /// You have provided or extended the object that holds the credential. To do: Put the new value
+    /// there, and run the command again.
+    CredentialNeeded => NeedsOperator,
+    /// A client or a Secret still depends on the old credential. To do: Restart that client, or
+    /// change that Secret.
+    CredentialInUse => NeedsOperator,
+
     // Reasons of `convene snapshot`.
     /// `convene snapshot save` got no snapshot from a leader, and saved one server's own data,
     /// which may lack recent writes. To do: Save another snapshot once the cluster is repaired.

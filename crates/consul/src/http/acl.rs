@@ -13,6 +13,8 @@ use std::time::Duration;
 
 /// The request timeout, which includes forwarding to the leader.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout for the list of all tokens, of which an auth method can create one for each Pod.
+const LIST_TIMEOUT: Duration = Duration::from_secs(60);
 const BOOTSTRAP_PATH: &str = "/v1/acl/bootstrap";
 /// The ID of the built-in `global-management` policy, which grants all permissions.
 pub const MANAGEMENT_POLICY: &str = "00000000-0000-0000-0000-000000000001";
@@ -63,6 +65,17 @@ pub struct AclToken {
     templated_policies: Option<Vec<IgnoredAny>>,
 }
 
+/// A token in the list of all tokens. Does not implement `Debug`, because it has the secret ID.
+#[derive(Deserialize)]
+pub struct ListedToken {
+    #[serde(rename = "AccessorID")]
+    pub accessor_id: String,
+    #[serde(rename = "SecretID", default)]
+    pub secret_id: String,
+    #[serde(rename = "Description", default)]
+    pub description: String,
+}
+
 impl AclToken {
     /// Whether the token has any policy, role or identity. Consul omits deleted policies and roles.
     pub fn has_grants(&self) -> bool {
@@ -107,6 +120,17 @@ impl AgentClient {
             Err(error) if error.is_unknown_token() => Ok(None),
             Err(error) => Err(error),
         }
+    }
+
+    /// Lists all tokens with their secret IDs. Requires `acl:write`.
+    pub async fn list_tokens(&self) -> Result<Vec<ListedToken>, Error> {
+        self.get_with_timeout("/v1/acl/tokens", LIST_TIMEOUT).await
+    }
+
+    /// Requires `acl:write`.
+    pub async fn delete_token(&self, accessor_id: &str) -> Result<(), Error> {
+        let path = format!("/v1/acl/token/{}", percent_encoded(accessor_id));
+        self.call(Method::DELETE, &path, TIMEOUT).await.map(drop)
     }
 
     /// Creates a token whose secret ID is `token`.

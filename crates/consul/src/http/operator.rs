@@ -1,12 +1,10 @@
-//! The operator endpoints: Raft peers, autopilot and gossip keys.
+//! The operator endpoints: Raft peers and autopilot.
 
 use super::AgentClient;
 use crate::responses::RaftConfiguration;
 use crate::{Error, RaftServer, percent_encoded};
 use reqwest::Method;
-use serde_json::{Map, Value, json};
-use std::collections::BTreeSet;
-use std::time::Duration;
+use serde_json::{Map, Value};
 
 /// How often to try a check-and-set that conflicts with other updates.
 const MAX_CAS_ATTEMPTS: usize = 3;
@@ -87,27 +85,5 @@ impl AgentClient {
             url: self.display_url(&self.base_url()?, AUTOPILOT_PATH),
             reason: format!("the check-and-set failed {MAX_CAS_ATTEMPTS} times"),
         })
-    }
-
-    /// Installs the gossip keys of this server on another one.
-    pub async fn copy_gossip_keys_to(&self, other: &Self, timeout: Duration) -> Result<(), Error> {
-        const KEYRING: &str = "/v1/operator/keyring";
-        let path = format!("{KEYRING}?local-only=true");
-        let pools: Vec<Value> = self.get_with_timeout(&path, timeout).await?;
-        let keys: BTreeSet<&String> = pools
-            .iter()
-            .filter_map(|pool| pool.get("Keys")?.as_object())
-            .flat_map(|keys| keys.keys())
-            .collect();
-        for key in keys {
-            let body = json!({ "Key": key }).to_string();
-            match other.send(Method::POST, KEYRING, body, timeout).await {
-                // Consul installs the key on all reachable members, but returns 500 if any is
-                // unreachable. Treat that as success.
-                Ok(_) | Err(Error::Status { status: 500, .. }) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
     }
 }

@@ -1,8 +1,9 @@
 //! Reconciles ACL policies and tokens in Consul. Creates missing ones, and updates the policies
 //! that convene manages when their files change.
 
-use super::tokens::{Tokens, secret_name};
+use super::tokens::{self, Tokens, secret_name};
 use aws_lc_rs::digest::{SHA256, digest};
+use convene_consul::credentials::Secret;
 use convene_consul::http::acl::{AclPolicy, Grant};
 use convene_consul::{AgentClient, Error, is_uuid};
 use convene_report::Reason;
@@ -16,7 +17,7 @@ use tracing::{info, warn};
 pub type Policies = BTreeMap<String, String>;
 
 /// Loads all `.hcl` files in `directory`.
-pub fn read(directory: &Path) -> io::Result<Policies> {
+pub(super) fn read(directory: &Path) -> io::Result<Policies> {
     let mut policies = Policies::new();
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
@@ -30,10 +31,18 @@ pub fn read(directory: &Path) -> io::Result<Policies> {
 }
 
 /// Ensures that every policy and its token exist in Consul.
-pub async fn ensure(api: &AgentClient, policies: &Policies, tokens: &Tokens) -> Result<(), Error> {
+pub(super) async fn ensure(
+    api: &AgentClient,
+    policies: &Policies,
+    tokens: &Tokens,
+) -> Result<(), Error> {
     for (name, rules) in policies {
         ensure_policy(api, tokens, name, rules).await?;
-        ensure_token(api, tokens, name).await?;
+        // A user-provided Secret may have no token. Skip it, because Consul would generate a random
+        // token that no agent has.
+        if let Some(Some(token)) = tokens.agent_tokens.get(name) {
+            ensure_token(api, &tokens.management, name, token).await?;
+        }
     }
     Ok(())
 }
@@ -82,19 +91,18 @@ fn description(file_stem: &str, rules: &str) -> String {
 /// Creates a policy's token. Consul links tokens to a policy's ID, so if the policy was deleted and
 /// recreated, this also attaches it again. It never changes a token that convene did not create, as
 /// its description shows, or one that has any policy, role or identity left.
-async fn ensure_token(api: &AgentClient, tokens: &Tokens, file_stem: &str) -> Result<(), Error> {
+pub async fn ensure_token(
+    api: &AgentClient,
+    management: &Secret,
+    file_stem: &str,
+    token: &Secret,
+) -> Result<(), Error> {
     let secret = secret_name(file_stem);
-    // A user-provided Secret may have no token. Skip it, because Consul would generate a random
-    // token that no agent has.
-    let Some(Some(token)) = tokens.agent_tokens.get(file_stem) else {
-        return Ok(());
-    };
     let policy = format!("consul-{file_stem}");
-    let description = format!("Secret {secret}");
+    let description = tokens::description(&secret);
     if let Some(existing) = api.read_token(token).await? {
         if existing.description == description && !existing.has_grants() {
-            api.set_token_policy(&tokens.management, &existing, &policy)
-                .await?;
+            api.set_token_policy(management, &existing, &policy).await?;
             info!("attached the policy {policy} to the token from the Secret {secret}");
         }
         return Ok(());
@@ -108,7 +116,7 @@ async fn ensure_token(api: &AgentClient, tokens: &Tokens, file_stem: &str) -> Re
         return Ok(());
     }
     let grant = Grant::Policy(&policy);
-    api.create_token(&tokens.management, token, grant, &description)
+    api.create_token(management, token, grant, &description)
         .await?;
     info!("created the token from the Secret {secret}");
     Ok(())

@@ -17,6 +17,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use uuid::Uuid;
+use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 use yasna::{ASN1Error, ASN1Result};
 
@@ -101,6 +102,12 @@ pub fn is_valid_for(
     })
 }
 
+/// Splits a bundle into its certificates, each in the same canonical PEM form.
+pub fn split_bundle(ca_bundle: &str) -> Vec<String> {
+    let certificates = decode(ca_bundle.as_bytes());
+    Vec::from_iter(certificates.iter().map(|der| to_pem("CERTIFICATE", der)))
+}
+
 impl CertificateAuthority {
     /// Loads a CA, which may have been created by convene, Consul's CLI or another tool.
     pub fn read(certificate: &str, key: &str) -> Result<Self, Error> {
@@ -146,6 +153,22 @@ impl CertificateAuthority {
             certificate: to_pem("CERTIFICATE", &self.replace_issuer(signed.der())?),
             key: to_pem("PRIVATE KEY", key.serialized_der()),
         })
+    }
+
+    /// Issues a server certificate for the same names as `old`, which [`Self::sign`] has issued.
+    pub fn reissue(&self, old: &str, now: SystemTime) -> Result<CertificateWithKey, Error> {
+        let old = CertificateDer::from_pem_slice(old.as_bytes()).map_err(|_| Error::Certificate)?;
+        let (_, old) = parse_x509_certificate(&old).map_err(|_| Error::Certificate)?;
+        let Ok(Some(extension)) = old.subject_alternative_name() else {
+            return Err(Error::Certificate);
+        };
+        let names: Vec<_> = (extension.value.general_names.iter())
+            .filter_map(|name| match name {
+                GeneralName::DNSName(name) if *name != "localhost" => Some((*name).to_owned()),
+                _ => None,
+            })
+            .collect();
+        self.sign(&names, now)
     }
 
     /// Replaces the certificate's issuer with the CA's exact subject, and signs the certificate

@@ -15,12 +15,12 @@ use convene_network::certificate::allows_client_auth;
 use convene_report::Reason;
 
 /// The Secret with the CA certificate and private key.
-const CA_SECRET: &str = "consul-ca-key";
+pub const CA_SECRET: &str = "consul-ca-key";
 /// The ConfigMap with the CA bundle that all agents trust.
-const CA_CONFIG_MAP: &str = "consul-ca";
-const CA_BUNDLE_KEY: &str = "ca.pem";
+pub const CA_CONFIG_MAP: &str = "consul-ca";
+pub const CA_BUNDLE_KEY: &str = "ca.pem";
 /// The Secret with the server certificate and private key.
-const SERVER_SECRET: &str = "consul-server-tls";
+pub const SERVER_SECRET: &str = "consul-server-tls";
 const CERTIFICATE_KEY: &str = "tls.crt";
 const PRIVATE_KEY: &str = "tls.key";
 /// The certificate is renewed when less than this validity remains. New certificates are valid for
@@ -31,7 +31,7 @@ const PER_POD_SERVICES: u32 = 5;
 
 /// Ensures that the servers have a valid certificate for `names`, and returns the CA bundle that
 /// clients must trust.
-pub async fn ensure(
+pub(super) async fn ensure(
     objects: &ObjectStore,
     names: &Hostnames,
     pending_ca_file: &Path,
@@ -173,7 +173,13 @@ async fn create_ca(
     let new = match ca_config_map {
         Some(map) => {
             let new = pending_ca(pending_ca_file, now)?;
-            add_to_bundle(objects, map, &new.certificate).await?;
+            if add_to_bundle(objects, map, &new.certificate).await? {
+                warn!(
+                    reason = %Reason::AuthorityReplaced,
+                    "the CA's private key was lost, so a new CA was created. Redistribute the \
+                     ConfigMap {CA_CONFIG_MAP} to applications and to clients in other namespaces"
+                );
+            }
             new
         }
         None => ca::create(now)?,
@@ -200,26 +206,23 @@ fn pending_ca(file: &Path, now: SystemTime) -> Result<CertificateWithKey, Error>
     Ok(new)
 }
 
-/// Appends a replacement CA to the bundle, unless an earlier attempt already has.
-async fn add_to_bundle(
+/// Appends a replacement CA to the bundle. Returns false if an earlier attempt already has.
+pub async fn add_to_bundle(
     objects: &ObjectStore,
     map: &mut StoredObject,
     certificate: &str,
-) -> Result<(), Error> {
+) -> Result<bool, Error> {
     let old = map.text(CA_BUNDLE_KEY).unwrap_or_default();
     if old.contains(certificate.trim_end()) {
-        return Ok(());
+        return Ok(false);
     }
-    let ca_bundle = format!("{old}\n{certificate}").trim_start().to_owned();
+    let ca_bundle = format!("{old}\n{}\n", certificate.trim_end())
+        .trim_start()
+        .to_owned();
     let data = ObjectData::from([(CA_BUNDLE_KEY.to_owned(), ca_bundle)]);
     objects.update_config_map(CA_CONFIG_MAP, map, &data).await?;
     map.data = data;
-    warn!(
-        reason = %Reason::AuthorityReplaced,
-        "the CA's private key was lost, so a new CA was created. Redistribute the ConfigMap \
-         {CA_CONFIG_MAP} to applications and to clients in other namespaces"
-    );
-    Ok(())
+    Ok(true)
 }
 
 /// Whether rustls can verify a certificate for `name`. It cannot if the last label is a number, as
@@ -228,7 +231,8 @@ fn is_verifiable(name: &str) -> bool {
     DnsName::try_from(name).is_ok()
 }
 
-fn certificate_in(secret: &StoredObject) -> CertificateWithKey {
+/// Returns the certificate and the key in a TLS Secret. Missing values are empty.
+pub fn certificate_in(secret: &StoredObject) -> CertificateWithKey {
     let text = |key: &str| secret.text(key).unwrap_or_default().to_owned();
     CertificateWithKey {
         certificate: text(CERTIFICATE_KEY),
@@ -236,7 +240,8 @@ fn certificate_in(secret: &StoredObject) -> CertificateWithKey {
     }
 }
 
-fn secret_data(pair: &CertificateWithKey) -> ObjectData {
+/// Returns the data of a TLS Secret.
+pub fn secret_data(pair: &CertificateWithKey) -> ObjectData {
     ObjectData::from([
         (CERTIFICATE_KEY.to_owned(), pair.certificate.clone()),
         (PRIVATE_KEY.to_owned(), pair.key.clone()),

@@ -8,7 +8,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-/// Generous, because a wrong guess ends up in Secrets that convene never updates.
+/// Generous, because a wrong guess ends up in Secrets that only a rotation updates.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Whether new token Secrets set `acl.tokens.dns`.
@@ -19,23 +19,28 @@ pub enum DnsToken {
 }
 
 impl DnsToken {
-    /// Decides by the Consul in this container, which runs the servers' image. Only a version that
-    /// is known to be too old omits the token.
-    pub async fn detect() -> Self {
-        let Some(version) = consul_version().await else {
-            info!("`consul version` reported no version: assuming Consul 1.17 or later");
-            return Self::Set;
-        };
-        if version.has_dns_token() {
-            return Self::Set;
+    /// Only a version that is known to be too old omits the token.
+    pub fn of(version: Option<Version>) -> Self {
+        match version {
+            Some(version) if !version.has_dns_token() => Self::Omit,
+            _ => Self::Set,
         }
-        warn!(
-            reason = %Reason::DnsTokenUnsupported, %version,
-            "Consul before 1.17 has no DNS token, so DNS lookups return NXDOMAIN unless the \
-             anonymous token may read nodes and services: \
-             docs/applications.md#if-lookups-return-nxdomain-with-acls"
-        );
-        Self::Omit
+    }
+
+    /// Decides by the Consul in this container, which runs the servers' image.
+    pub(super) async fn detect() -> Self {
+        let version = consul_version().await;
+        match version {
+            None => info!("`consul version` reported no version: assuming Consul 1.17 or later"),
+            Some(version) if version.has_dns_token() => {}
+            Some(version) => warn!(
+                reason = %Reason::DnsTokenUnsupported, %version,
+                "Consul before 1.17 has no DNS token, so DNS lookups return NXDOMAIN unless the \
+                 anonymous token may read nodes and services: \
+                 docs/applications.md#if-lookups-return-nxdomain-with-acls"
+            ),
+        }
+        Self::of(version)
     }
 }
 

@@ -3,11 +3,11 @@
 use super::Error;
 use super::objects::{ObjectData, ObjectStore};
 use convene_consul::config::{AgentConfig, Format};
-use k8s_openapi::ByteString;
+use data_encoding::BASE64;
 use serde_json::json;
 use std::io;
 
-const SECRET: &str = "consul-gossip";
+pub const SECRET: &str = "consul-gossip";
 /// The length of a generated key, in bytes.
 const KEY_LENGTH: usize = 32;
 
@@ -15,11 +15,10 @@ const KEY_LENGTH: usize = 32;
 /// has no key.
 pub async fn ensure(objects: &ObjectStore) -> Result<Option<String>, Error> {
     let Some(secret) = objects.secret(SECRET).await? else {
-        let data = ObjectData::from([("gossip.json".to_owned(), generate_config()?)]);
-        objects.create_secret(SECRET, &data).await?;
+        objects.create_secret(SECRET, &generate()?).await?;
         return Ok(None);
     };
-    Ok((!has_key(&secret.data)).then(|| {
+    Ok(key(&secret.data).is_none().then(|| {
         format!(
             "the Secret {SECRET} has no gossip key, so gossip would be unencrypted. The \
              Secret needs the entry gossip.json, with the content {{\"encrypt\": \"KEY\"}}: \
@@ -28,9 +27,9 @@ pub async fn ensure(objects: &ObjectStore) -> Result<Option<String>, Error> {
     }))
 }
 
-/// Whether Consul would find a gossip key in the Secret. Each entry is mounted as a config file,
+/// Returns the gossip key that Consul would find in the Secret. Each entry is mounted as a config file,
 /// and Consul only loads `.json` and `.hcl` files.
-fn has_key(entries: &ObjectData) -> bool {
+pub fn key(entries: &ObjectData) -> Option<String> {
     let mut config = AgentConfig::default();
     for (name, text) in entries {
         let format = match name.rsplit_once('.') {
@@ -41,16 +40,20 @@ fn has_key(entries: &ObjectData) -> bool {
         // Ignore parse errors. Consul reports an invalid file itself, by refusing to start.
         let _ = config.merge(text.as_bytes(), format);
     }
-    config.text("encrypt").is_some()
+    config.text("encrypt").map(str::to_owned)
 }
 
-/// Returns an agent config with a newly generated gossip key.
-fn generate_config() -> io::Result<String> {
+/// Returns the Secret's data for a new gossip key.
+pub fn generate() -> io::Result<ObjectData> {
     let mut key = vec![0; KEY_LENGTH];
     aws_lc_rs::rand::fill(&mut key)
         .map_err(|_| io::Error::other("could not generate a random gossip key"))?;
-    // `ByteString` serializes as base64, which is what Consul expects.
-    Ok(json!({"encrypt": ByteString(key)}).to_string())
+    Ok(secret_data(&BASE64.encode(&key)))
+}
+
+pub fn secret_data(key: &str) -> ObjectData {
+    let config = json!({"encrypt": key}).to_string();
+    ObjectData::from([("gossip.json".to_owned(), config)])
 }
 
 #[cfg(test)]
@@ -69,7 +72,7 @@ mod tests {
             ("gossip.json", r#"{"key": "a2V5"}"#, false),
         ] {
             let entries = ObjectData::from([(name.to_owned(), text.to_owned())]);
-            assert_eq!(has_key(&entries), expected, "{name}: {text}");
+            assert_eq!(key(&entries).is_some(), expected, "{name}: {text}");
         }
     }
 }

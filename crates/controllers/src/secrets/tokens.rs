@@ -16,7 +16,7 @@ pub const MANAGEMENT_ACL_SECRET: &str = "consul-management-acl";
 /// management token, so that the first leader creates that token in Consul.
 pub const SERVER_ACL_SECRET: &str = "consul-server-acl";
 /// The data key of the bare token.
-const TOKEN_KEY: &str = "token";
+pub(super) const TOKEN_KEY: &str = "token";
 /// The data key of an agent config file that sets the same token.
 const CONFIG_KEY: &str = "token.hcl";
 
@@ -37,8 +37,13 @@ pub fn secret_name(policy: &str) -> String {
     format!("consul-{policy}-acl")
 }
 
+/// Returns the description that the token from a Secret has in Consul.
+pub fn description(secret: &str) -> String {
+    format!("Secret {secret}")
+}
+
 /// Creates the missing Secrets, and returns all tokens.
-pub async fn ensure(
+pub(super) async fn ensure(
     objects: &ObjectStore,
     policies: impl Iterator<Item = &String>,
     dns_token: DnsToken,
@@ -63,7 +68,7 @@ pub async fn ensure(
                 Some(token) if !is_managed => token,
                 _ => Uuid::new_v4().to_string(),
             };
-            let data = ObjectData::from([(TOKEN_KEY.to_owned(), token.clone())]);
+            let data = management_token_data(&token);
             objects.create_secret(MANAGEMENT_ACL_SECRET, &data).await?;
             token
         }
@@ -95,7 +100,7 @@ pub async fn ensure(
 
 /// Replaces the management token in the Secret [`SERVER_ACL_SECRET`], even if the user provided
 /// that Secret, and preserves the rest of its config.
-pub async fn replace_management_token(
+pub(super) async fn replace_management_token(
     objects: &ObjectStore,
     old: &str,
     new: &str,
@@ -130,34 +135,47 @@ async fn create_agent_token_secret(
     dns_token: DnsToken,
 ) -> Result<String, Error> {
     let token = Uuid::new_v4().to_string();
-    let management_setting = match name {
-        SERVER_ACL_SECRET => format!(", initial_management = {management:?}"),
-        _ => String::new(),
-    };
+    let management = Some(management).filter(|_| name == SERVER_ACL_SECRET);
+    let data = agent_token_data(&token, management, dns_token);
+    objects.create_secret(name, &data).await?;
+    Ok(token)
+}
+
+pub(super) fn management_token_data(token: &str) -> ObjectData {
+    ObjectData::from([(TOKEN_KEY.to_owned(), token.to_owned())])
+}
+
+/// Returns the data of an agent token's Secret. Only the servers' Secret has `management`.
+pub(super) fn agent_token_data(
+    token: &str,
+    management: Option<&str>,
+    dns_token: DnsToken,
+) -> ObjectData {
+    let management_setting =
+        management.map_or_default(|it| format!(", initial_management = {it:?}"));
     let dns_setting = match dns_token {
         DnsToken::Set => format!(", dns = {token:?}"),
         DnsToken::Omit => String::new(),
     };
     let hcl =
         format!("acl {{ tokens {{ agent = {token:?}{dns_setting}{management_setting} }} }}\n");
-    let data = ObjectData::from([
-        (TOKEN_KEY.to_owned(), token.clone()),
+    ObjectData::from([
+        (TOKEN_KEY.to_owned(), token.to_owned()),
         (CONFIG_KEY.to_owned(), hcl),
-    ]);
-    objects.create_secret(name, &data).await?;
-    Ok(token)
+    ])
 }
 
 /// Returns the agent token in a Secret. A user-provided Secret may lack the `token` key, so this
 /// falls back to `token.hcl`.
-fn agent_token(secret: &StoredObject) -> Result<Option<String>, Error> {
+pub(super) fn agent_token(secret: &StoredObject) -> Result<Option<String>, Error> {
     match secret.text(TOKEN_KEY) {
         Some(token) => Ok(Some(token.to_owned())),
         None => config_value(secret, "acl.tokens.agent"),
     }
 }
 
-fn initial_management(secret: &StoredObject) -> Result<Option<String>, Error> {
+/// Returns the management token that the servers' Secret makes each new leader create.
+pub fn initial_management(secret: &StoredObject) -> Result<Option<String>, Error> {
     config_value(secret, "acl.tokens.initial_management")
 }
 

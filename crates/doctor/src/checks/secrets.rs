@@ -4,7 +4,7 @@ use super::check::Finding;
 use super::commands;
 use super::gossip_keys::servers_that_missed_key_rotation;
 use convene_cluster::model::{Server, View, names};
-use convene_kubernetes::pod::is_ready;
+use convene_kubernetes::pod::{is_ready, mounted_secrets};
 use convene_report::{Advice, Reason, advice};
 use k8s_openapi::api::core::v1::PodSpec;
 use k8s_openapi::jiff::SignedDuration;
@@ -54,15 +54,6 @@ pub(super) fn may_use_secret(pod: &PodSpec) -> bool {
             values.any(|it| it.secret_key_ref.is_some())
                 || sources.any(|it| it.secret_ref.is_some())
         })
-}
-
-/// Returns the names of the Secrets in a Pod's volumes.
-fn mounted_secrets(pod: &PodSpec) -> impl Iterator<Item = &String> {
-    pod.volumes.iter().flatten().flat_map(|volume| {
-        let whole = volume.secret.iter().flat_map(|it| &it.secret_name);
-        let sources = volume.projected.iter().flat_map(|it| &it.sources).flatten();
-        whole.chain(sources.filter_map(|it| Some(&it.secret.as_ref()?.name)))
-    })
 }
 
 /// Finds servers that mount the gossip Secret but have no gossip key. A likely cause is a misnamed

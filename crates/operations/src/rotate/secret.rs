@@ -1,0 +1,101 @@
+//! Gets a new gossip key or token into its Secret, once for each rotation.
+
+use super::record::Record;
+use super::{Rotation, ask_for_change, out_of_order};
+use crate::operation::say;
+use convene_consul::credentials::Secret;
+use convene_controllers::secrets::credential::Credential;
+use convene_controllers::secrets::dns_token::DnsToken;
+use convene_controllers::secrets::objects::StoredObject;
+use convene_report::{Failure, Reason};
+
+/// Returns the arguments of `convene rotate` for a credential.
+pub fn words(credential: Credential) -> String {
+    match credential {
+        Credential::GossipKey => "gossip-key".to_owned(),
+        Credential::ManagementToken => "management-token".to_owned(),
+        Credential::AgentToken(name) => format!("token {name}"),
+    }
+}
+
+/// Returns a credential's Secret and its value.
+pub async fn read(
+    rotation: &Rotation,
+    credential: Credential<'_>,
+) -> Result<(StoredObject, Secret), Failure> {
+    let name = credential.secret_name();
+    if let Some(secret) = rotation.objects.secret(&name).await?
+        && let Some(value) = credential.value(&secret)?
+    {
+        return Ok((secret, value));
+    }
+    let message = format!(
+        "the Secret {name} is missing, or lacks its value: see docs/security.md#secrets. \
+         consul-secure creates a missing one within a minute"
+    );
+    Err(Failure::new(Reason::SecretUnusable, message))
+}
+
+/// Returns the new value. `in_use` is the old one if the Secret is already ahead of Consul.
+pub async fn renew(
+    rotation: &Rotation,
+    credential: Credential<'_>,
+    in_use: Option<&str>,
+    dns_token: DnsToken,
+) -> Result<Secret, Failure> {
+    let name = credential.secret_name();
+    let (secret, value) = read(rotation, credential).await?;
+    let record = match Record::read(rotation, &name).await? {
+        Some(record) => record,
+        None => {
+            Record::new(in_use.unwrap_or(&value.0))
+                .begin(rotation, &name)
+                .await?
+        }
+    };
+    if !record.is_old(&value.0) {
+        say(format!(
+            "The Secret {name} already has the new value of the rotation that began at {:.0}. To \
+             replace that value too, first finish with --retire.",
+            record.at
+        ));
+        return Ok(value);
+    }
+    rotation.require_ready()?;
+    if !credential.is_generated(&secret) {
+        return Err(ask_for_value(credential));
+    }
+    credential
+        .regenerate(&rotation.objects, &secret, dns_token)
+        .await?;
+    say(format!("Stored a new value in the Secret {name}."));
+    Ok(read(rotation, credential).await?.1)
+}
+
+pub fn ask_for_value(credential: Credential) -> Failure {
+    let change = match credential {
+        Credential::GossipKey => "Put a new key from `consul keygen` into its encrypt setting",
+        Credential::ManagementToken => "Put a new UUID under its key `token`",
+        Credential::AgentToken(_) => "Replace its token with a new UUID wherever it occurs",
+    };
+    ask_for_change(&format!("Secret {}", credential.secret_name()), change)
+}
+
+/// Returns the value to keep, and the record unless no rotation is in progress. Fails if the Secret
+/// still has the value to retire.
+pub async fn read_for_retirement(
+    rotation: &Rotation,
+    credential: Credential<'_>,
+) -> Result<(Secret, Option<Record>), Failure> {
+    let name = credential.secret_name();
+    let (_, value) = read(rotation, credential).await?;
+    let record = Record::read(rotation, &name).await?;
+    if record
+        .as_ref()
+        .is_some_and(|record| record.is_old(&value.0))
+    {
+        let problem = format!("the Secret {name} has no new value yet");
+        return Err(out_of_order(rotation, &problem, &words(credential)));
+    }
+    Ok((value, record))
+}
