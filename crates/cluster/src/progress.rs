@@ -1,21 +1,30 @@
 //! Shows the progress of a long step.
 
-use convene_report::terminal::StatusLine;
+use convene_report::terminal::{StatusLine, print};
 use std::pin::pin;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
-/// How often to redraw the bar.
-pub const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
+/// How often to redraw the status on a terminal.
+const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
+/// How often to print the status when there is no terminal.
+const LINE_INTERVAL: Duration = Duration::from_secs(5);
 /// The width of the bar, in characters.
 const BAR_WIDTH: usize = 30;
 const MEGABYTE: u64 = 1_000_000;
 
-/// Runs `work`, and meanwhile keeps showing `status` on a terminal.
+/// Runs `work`, and meanwhile keeps showing `status` on a terminal. Without one, prints it
+/// periodically to stdout, because stderr has the log, which may be JSON.
 pub async fn with_status<T>(status: impl Fn() -> String, work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
+    let mut last_line_at = Instant::now();
     loop {
-        let _line = StatusLine::show(&status());
+        let text = status();
+        let line = StatusLine::show(&text);
+        if !line.is_shown() && last_line_at.elapsed() >= LINE_INTERVAL {
+            print(text);
+            last_line_at = Instant::now();
+        }
         if let Ok(result) = timeout(REDRAW_INTERVAL, &mut work).await {
             return result;
         }

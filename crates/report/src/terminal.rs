@@ -134,6 +134,10 @@ impl StatusLine {
         }
         Self { is_shown }
     }
+
+    pub fn is_shown(&self) -> bool {
+        self.is_shown
+    }
 }
 
 impl Drop for StatusLine {

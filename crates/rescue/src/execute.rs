@@ -5,6 +5,7 @@ use super::history::{ActionError, ActionErrorKind};
 use convene_cluster::collect::Collector;
 use convene_cluster::kubectl::{self, FailureCause};
 use convene_cluster::model::slow::SLOW_POD_TIMEOUT;
+use convene_cluster::progress::{self, with_status};
 use convene_cluster::transfer::archive::content;
 use convene_cluster::transfer::{
     DATA_TIMEOUT, DownloadError, STALL_TIMEOUT, Upload, download_snapshot, persist,
@@ -255,10 +256,16 @@ async fn save_all(archives: &[Archive]) -> io::Result<()> {
             free_bytes / 1_000_000
         )));
     }
-    join_all(archives.iter().map(save))
+    let total = archives.iter().map(|archive| archive.size).sum();
+    let status = || progress::line(archives.iter().map(saved_bytes).sum(), total);
+    with_status(status, join_all(archives.iter().map(save)))
         .await
         .into_iter()
         .collect()
+}
+
+fn saved_bytes(archive: &Archive) -> u64 {
+    file_size(&archive.incomplete_path()).max(file_size(&archive.file))
 }
 
 /// Fails unless the current directory is writable.

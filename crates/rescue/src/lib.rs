@@ -21,7 +21,6 @@ mod execute;
 mod gitops;
 mod history;
 mod next;
-mod progress;
 mod rules;
 mod run;
 mod text;

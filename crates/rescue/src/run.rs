@@ -6,12 +6,10 @@ use super::commands::{CommandBuilder, StepCommand};
 use super::execute::{execute, require_writable};
 use super::history::{ActionError, ActionErrorKind, RescueHistory, RescueRequest};
 use super::next::{RescueDecision, begin, explain_unhealthy, next};
-use super::progress::SaveProgress;
 use super::rules::plan;
 use super::{annotation, text};
 use convene_cluster::collect::Collector;
 use convene_cluster::model::{RescueRecord, Server, View};
-use convene_cluster::progress::REDRAW_INTERVAL;
 use convene_cluster::signals::InterruptSignals;
 use convene_cluster::status;
 use convene_cluster::transfer::archive::replay;
@@ -326,21 +324,16 @@ impl Rescue<'_> {
         Ok(())
     }
 
-    /// Runs a command and shows its progress. Signals abort only read-only commands.
+    /// Runs a command. Signals abort only read-only commands.
     async fn run_command(
         &mut self,
         command: &StepCommand,
         signals: &mut InterruptSignals,
     ) -> Result<(), ActionError> {
-        let mut progress = SaveProgress::new(match command {
-            StepCommand::Save(archives) => archives,
-            _ => &[],
-        });
         let mut execution = pin!(execute(command, &mut self.collector));
         while !(command.is_read_only() && signals.was_received()) {
             tokio::select! {
                 result = &mut execution => return result,
-                () = sleep(REDRAW_INTERVAL) => progress.show(),
                 () = signals.next() => if !command.is_read_only() {
                     print("   The rescue will stop when this step finishes.");
                 },
