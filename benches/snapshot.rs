@@ -21,6 +21,7 @@ const TARGET_MB: usize = 500;
 const MAX_RATIO: f64 = 1.2;
 
 /// Each operation with its command and its pipeline. Both verify the snapshot, and use the leader.
+/// Neither restore saves the present data.
 const OPERATIONS: [(&str, [&str; 2]); 2] = [
     (
         "save",
@@ -34,7 +35,7 @@ const OPERATIONS: [(&str, [&str; 2]); 2] = [
     (
         "restore",
         [
-            "convene snapshot restore backup.snap --yes",
+            "convene snapshot restore backup.snap --yes --skip-save",
             "kubectl exec -i $LEADER -- sh -c 'cat >/tmp/backup &&
              consul snapshot inspect /tmp/backup && consul snapshot restore /tmp/backup' <backup.snap",
         ],

@@ -33,7 +33,7 @@ Exit codes:
   64  the file cannot be read, or no StatefulSet was found
   69  the servers or the Kubernetes API are unavailable
   75  the upload was interrupted, so nothing was restored
-  78  the restore was refused, or its result is unknown";
+  78  the restore was refused, the present data was not saved, or the result is unknown";
 
 #[derive(Debug, Args)]
 pub struct DoctorArgs {
@@ -222,7 +222,8 @@ pub enum SnapshotCommand {
     },
     /// Replace all Consul data with a snapshot
     ///
-    /// Verifies the file first, and bootstraps a new cluster's ACLs with your token. Without --yes,
+    /// First verifies the file, and saves the present data to a new file in the current directory,
+    /// or else in the temporary one. Bootstraps a new cluster's ACLs with your token. Without --yes,
     /// only prints what it would replace.
     #[command(after_long_help = RESTORE_EXIT_CODES)]
     Restore {
@@ -233,5 +234,14 @@ pub enum SnapshotCommand {
         /// Restore instead of only printing what would be replaced
         #[arg(long)]
         yes: bool,
+        /// Replace data with a snapshot of other servers
+        ///
+        /// This is needed if no node ID in the snapshot is a Raft peer, as for another cluster's
+        /// snapshot or after all disks were replaced. A new cluster does not need it.
+        #[arg(long)]
+        allow_other_servers: bool,
+        /// Do not save the present data, so the restore cannot be undone
+        #[arg(long)]
+        skip_save: bool,
     },
 }

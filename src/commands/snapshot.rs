@@ -3,7 +3,9 @@
 
 use super::doctor::collector;
 use crate::cli::tools::SnapshotCommand;
-use convene_operations::snapshot::{preview_restore, restore, save, until_interrupted, verify};
+use convene_operations::snapshot::{
+    RestoreOptions, preview_restore, restore, save, until_interrupted, verify,
+};
 use convene_report::{Code, Failure, Reason, terminal};
 use std::fs::Metadata;
 use std::io;
@@ -22,16 +24,26 @@ async fn run(command: &SnapshotCommand) -> Result<ExitCode, Failure> {
             require_regular_file(file, file.symlink_metadata())?;
             save(collector(cluster).await?.without_key_counts(), file).await?;
         }
-        SnapshotCommand::Restore { file, cluster, yes } => {
+        SnapshotCommand::Restore {
+            file,
+            cluster,
+            yes,
+            allow_other_servers,
+            skip_save,
+        } => {
+            let options = RestoreOptions {
+                allows_other_servers: *allow_other_servers,
+                skips_save: *skip_save,
+            };
             // The file is read twice, which a pipe does not allow.
             require_regular_file(file, file.metadata())?;
             let file = verify(file).await?;
             let collector = collector(cluster).await?.without_key_counts();
             if !yes {
-                preview_restore(collector, &file).await?;
+                preview_restore(collector, &file, options).await?;
                 return Ok(Code::Negative.into());
             }
-            restore(collector, &file).await?;
+            restore(collector, &file, options).await?;
         }
     }
     Ok(ExitCode::SUCCESS)

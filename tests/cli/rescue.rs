@@ -188,10 +188,23 @@ impl MockCluster {
 
     /// Writes `backup.snap`, a valid snapshot with the index 7 and `size` random bytes.
     fn create_snapshot(&self, size: usize) {
-        let script = r#"echo '{"Index": 7}' >meta.json; head -c "$0" /dev/urandom >state.bin
+        let script = r#"echo "{\"Index\": 7, \"Size\": $0}" >meta.json; head -c "$0" /dev/urandom >state.bin
             sha256sum meta.json state.bin >SHA256SUMS
-            tar czf backup.snap meta.json state.bin SHA256SUMS"#;
+            tar -czb 1 -f backup.snap meta.json state.bin SHA256SUMS"#;
         run(self.program("sh").args(["-ec", script, &size.to_string()])).unwrap();
+    }
+
+    /// Lists the files in `directory` that restores have saved the replaced data to.
+    pub fn copies_in(&self, directory: &str) -> Vec<PathBuf> {
+        let files = fs::read_dir(self.path(directory)).unwrap().flatten();
+        files
+            .filter(|it| {
+                it.file_name()
+                    .to_string_lossy()
+                    .starts_with("before-restore-")
+            })
+            .map(|it| it.path())
+            .collect()
     }
 
     /// Builds a `convene snapshot` command that logs JSON, for [`outcome`].
@@ -208,7 +221,7 @@ impl MockCluster {
     }
 
     /// Builds a command that runs on the operator's workstation.
-    fn program(&self, program: &str) -> Command {
+    pub fn program(&self, program: &str) -> Command {
         let path = format!(
             "{}:{}",
             self.directory.path().display(),

@@ -1,11 +1,15 @@
 //! Tests `convene snapshot` with real agents, behind a mock Kubernetes API.
 
+mod archives;
+
 use super::doctor::create_token;
 use crate::cli::rescue::{MockCluster, outcome};
+use reqwest::Method;
 use std::fs;
 use std::iter::repeat_with;
 use std::process::Command;
 use support::command::{consul_binary, run};
+use support::deadline::BoundedOutput;
 use support::local_cluster::{
     put_on_all, retry_joins, sort_leader_first, start_plain, three_servers, until_voters,
 };
@@ -25,6 +29,11 @@ fn single_server(flags: &[&str]) -> (LocalServer, MockCluster) {
     server.spawn(command);
     server.until_leader();
     let cluster = MockCluster::of_agents(&[server.ip]);
+    fs::copy(
+        server.data.join("node-id"),
+        cluster.path("consul-0/node-id"),
+    )
+    .unwrap();
     (server, cluster)
 }
 
@@ -54,9 +63,81 @@ fn restore_brings_back_what_save_has_saved() {
     server.put("later", "x");
     assert_eq!(outcome(&mut cluster.snapshot(&RESTORE[..2])), "1");
     assert!(server.agent().has("later"));
-    assert_eq!(outcome(&mut cluster.snapshot(&RESTORE)), "0");
+    let output = run(&mut cluster.snapshot(&RESTORE)).unwrap();
     assert!(!server.agent().has("later"));
     server.assert_has(&state);
+
+    let undo = output.lines().find(|line| line.contains(" --yes")).unwrap();
+    run(cluster.program("sh").args(["-c", undo])).unwrap();
+    assert!(server.agent().has("later"));
+    server.assert_has(&state);
+}
+
+/// Returns a server that lacks the key `staging`, with the snapshot of another one that has it.
+fn server_with_foreign_snapshot(flags: &[&str]) -> (LocalServer, MockCluster) {
+    let (staging, staging_cluster) = single_server(&[]);
+    staging.put("staging", "x");
+    assert_eq!(outcome(&mut staging_cluster.snapshot(&SAVE)), "0");
+    let (server, cluster) = single_server(flags);
+    fs::rename(
+        staging_cluster.path("backup.snap"),
+        cluster.path("backup.snap"),
+    )
+    .unwrap();
+    (server, cluster)
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn snapshot_of_another_cluster_replaces_data_only_with_the_flag() {
+    let defaults = r#"{"Kind": "service-defaults", "Name": "web"}"#;
+    for (path, body) in [("/v1/kv/production", "x"), ("/v1/config", defaults)] {
+        let (server, cluster) = server_with_foreign_snapshot(&[]);
+        server.until("the write", || {
+            server.agent().request_json(Method::PUT, path, body)
+        });
+        let preview = cluster.snapshot(&RESTORE[..2]).bounded_output().unwrap();
+        assert_eq!(preview.status.code(), Some(1));
+        assert!(String::from_utf8_lossy(&preview.stdout).contains("--allow-other-servers"));
+        let mut restore = cluster.snapshot(&RESTORE);
+        assert_eq!(outcome(&mut restore), "78 RestoreFromOtherServers");
+        assert!(!server.agent().has("staging") && cluster.copies_in("").is_empty());
+
+        assert_eq!(outcome(restore.arg("--allow-other-servers")), "0");
+        assert!(server.agent().has("staging"));
+        // The undo needs no flag.
+        let copy = cluster.copies_in("").remove(0);
+        let mut undo = cluster.snapshot(&["restore", "--yes", copy.to_str().unwrap()]);
+        assert_eq!(outcome(&mut undo), "0");
+        assert!(!server.agent().has("staging"));
+    }
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn new_cluster_with_tokens_needs_no_flag_if_the_token_proves_it_empty() {
+    let token = format!(r#"-hcl=acl {{ tokens {{ initial_management = "{TOKEN}" }} }}"#);
+    let (mut server, cluster) = server_with_foreign_snapshot(&[ACLS, &token]);
+    server.token = TOKEN;
+    let limited = create_token(&server, r#"acl = "write""#);
+    let mut restore = cluster.snapshot(&RESTORE);
+    restore.env("CONSUL_HTTP_TOKEN", limited);
+    assert_eq!(outcome(&mut restore), "78 RestoreFromOtherServers");
+    assert_eq!(outcome(restore.env("CONSUL_HTTP_TOKEN", TOKEN)), "0");
+    assert_eq!(cluster.copies_in("").len(), 1);
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn cluster_that_has_data_without_an_acl_bootstrap_is_not_new() {
+    let acls = r#"-hcl=acl { enabled = true, default_policy = "allow" }"#;
+    let (server, cluster) = server_with_foreign_snapshot(&[acls]);
+    server.put("production", "x");
+    let mut restore = cluster.snapshot(&RESTORE);
+    restore.env("CONSUL_HTTP_TOKEN", TOKEN);
+    assert_eq!(outcome(&mut restore), "78 RestoreFromOtherServers");
+    assert_eq!(outcome(restore.arg("--allow-other-servers")), "0");
+    assert_eq!(cluster.copies_in("").len(), 1);
 }
 
 #[test]
@@ -83,6 +164,7 @@ fn restore_bootstraps_the_acls_of_a_new_cluster() {
     }
     let mut restore = cluster.snapshot(&RESTORE);
     assert_eq!(outcome(restore.env("CONSUL_HTTP_TOKEN", TOKEN)), "0");
+    assert!(cluster.copies_in("").is_empty());
     new.token = TOKEN;
     assert_eq!(new.agent().keys("large/").len(), 20);
     restore.env("CONSUL_HTTP_TOKEN", TOKEN.replace('5', "6"));
@@ -117,7 +199,8 @@ fn both_commands_report_an_unusable_temporary_directory() {
     server.put("key", "x");
     assert_eq!(outcome(&mut cluster.snapshot(&SAVE)), "0");
     fs::remove_dir_all(server.file("scratch")).unwrap();
-    for arguments in [&SAVE[..], &RESTORE] {
+    let only_restore = [&RESTORE[..], &["--skip-save"]].concat();
+    for arguments in [&SAVE[..], &RESTORE, &only_restore] {
         let outcome = outcome(&mut cluster.snapshot(arguments));
         assert_eq!(outcome, "78 SnapshotTempDirUnusable");
     }
@@ -149,7 +232,6 @@ fn save_without_a_leader_takes_the_newest_data() {
     let cluster = MockCluster::of_agents(&[behind.ip, newest.ip, leader.ip]);
     assert_eq!(outcome(&mut cluster.snapshot(&SAVE)), "0 SnapshotStale");
     let (other, other_cluster) = single_server(&[]);
-    other.put("key", "x");
     fs::rename(
         cluster.path("backup.snap"),
         other_cluster.path("backup.snap"),

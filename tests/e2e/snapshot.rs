@@ -12,8 +12,8 @@ pub fn command(verb: &str) -> String {
     block("backups.md", HEADING, &format!("convene snapshot {verb}"))
 }
 
-/// Saves a snapshot, writes a key, and asserts that a restore undoes only that write. With ACLs, it
-/// gets the token as the error message advises.
+/// Saves a snapshot, writes a key, and asserts that a restore undoes only that write, and that the
+/// printed command brings it back. With ACLs, it gets the token as the error message advises.
 pub fn save_and_restore(servers: &TestNamespace, state: &WholeState, acls: Acls) {
     let export = match acls {
         Acls::On => advised_export(servers),
@@ -26,6 +26,12 @@ pub fn save_and_restore(servers: &TestNamespace, state: &WholeState, acls: Acls)
     let preview = command("restore").replace(" --yes", "");
     servers.sh(&format!("{export}\n{} || [ $? = 1 ]", preview.trim()));
     servers.request_any(Method::GET, "/v1/kv/after-snapshot", "");
+
+    let output = servers.sh(&format!("{export}\n{}", command("restore")));
+    let undo = output.lines().find(|line| line.contains(" --yes")).unwrap();
+    servers.sh(&format!("{export}\n{undo}"));
+    servers.request_any(Method::GET, "/v1/kv/after-snapshot?consistent", "");
+    servers.wait_for_cluster(3);
 
     servers.sh(&format!("{export}\n{}", command("restore")));
     for agent in servers.agents() {

@@ -1,19 +1,23 @@
 //! Moves a snapshot between a local file and a server, for both `rescue` and `snapshot`.
 
 pub mod archive;
+pub mod packaging;
+mod snapshot_files;
+
+pub use snapshot_files::Snapshot;
 
 use crate::progress::{self, with_status};
-use archive::{ArchiveContent, Snapshot, content};
+use archive::{ArchiveContent, content};
 use convene_consul::http::Consistency;
 use convene_consul::{self as consul, AgentClient};
 use convene_report::error_chain;
-use convene_report::terminal::{StatusLine, print, wrapped};
+use convene_report::terminal::{print, wrapped};
 use reqwest::Response;
 use std::fs::File;
 use std::io::{self, Seek, Write};
 use std::path::Path;
 use std::pin::pin;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tempfile::TempPath;
 use tokio::time::timeout;
 
@@ -28,11 +32,26 @@ pub const RESTORE_HINT: &str = "To turn it into a snapshot, see docs/recovery.md
 const SLOW_RESTORE_HINT: &str = "   The restore is still running. Look for \"snapshot restore \
     progress\" in the servers' logs. While the percentage grows, wait. If a server keeps logging \
     100%, it is deadlocked: see docs/recovery.md#a-restore-deadlocks-a-server";
+/// The shortest default of Consul's timeouts for an HTTP request, which is that of 1.22.4.
+const SHORTEST_HTTP_TIMEOUT: Duration = Duration::from_secs(30);
+const HTTP_TIMEOUT_HINT: &str = ". From 1.22.4 on, Consul ends a request after \
+    http_config.read_timeout or http_config.write_timeout, which are 30 s in that version and 15 \
+    minutes in later ones. Raise both, or use `kubectl exec` as in \
+    docs/backups.md#without-the-convene-cli";
+
+/// A failed request to save or restore a snapshot.
+#[derive(Debug, thiserror::Error)]
+#[error("{cause}{hint}")]
+pub struct RequestError {
+    pub cause: consul::Error,
+    /// The sentences that follow the cause. May be empty.
+    pub hint: &'static str,
+}
 
 #[derive(Debug, thiserror::Error)]
 pub enum DownloadError {
     #[error(transparent)]
-    Consul(#[from] consul::Error),
+    Consul(#[from] RequestError),
     /// The download is not a valid snapshot, for the given cause.
     #[error("the download {0}")]
     Incomplete(String),
@@ -46,6 +65,26 @@ pub struct Upload {
     /// Shares its offset with the handle that the request reads.
     file: File,
     size: u64,
+}
+
+impl RequestError {
+    fn new(cause: consul::Error, elapsed: Duration) -> Self {
+        let hint = if cause.is_cut_off() {
+            http_timeout_hint(elapsed)
+        } else {
+            ""
+        };
+        Self { cause, hint }
+    }
+}
+
+/// Names Consul's timeouts if they can have broken a transfer after `elapsed`.
+fn http_timeout_hint(elapsed: Duration) -> &'static str {
+    if elapsed >= SHORTEST_HTTP_TIMEOUT {
+        HTTP_TIMEOUT_HINT
+    } else {
+        ""
+    }
 }
 
 /// Saves a snapshot as `file`, which only its owner can read. An existing file is replaced only
@@ -64,19 +103,20 @@ pub async fn download_snapshot(
         ))
         .suffix(".incomplete")
         .tempfile_in(directory_of(file))?;
-    let response = {
-        let _status = StatusLine::show("Waiting for Consul to take the snapshot");
-        let request = api.snapshot(consistency, DATA_TIMEOUT);
-        timeout(response_timeout, request).await.map_err(|_| {
+    let started = Instant::now();
+    let request = timeout(response_timeout, api.snapshot(consistency, DATA_TIMEOUT));
+    let status = || "Waiting for Consul to take the snapshot".to_owned();
+    let response = with_status(status, request)
+        .await
+        .map_err(|_| {
             let seconds = response_timeout.as_secs();
             DownloadError::Incomplete(format!("did not start within {seconds} s"))
-        })??
-    };
+        })?
+        .map_err(|error| RequestError::new(error, started.elapsed()))?;
     let output = partial_file.as_file();
     let status = || progress::line(offset(output).unwrap_or(0), None);
-    let cause = with_status(status, receive(response, output)).await?;
-    let _status = StatusLine::show("Verifying the snapshot");
-    let snapshot = match content(partial_file.path()).await {
+    let cause = with_status(status, receive(response, output, started)).await?;
+    let snapshot = match verify(partial_file.path()).await {
         Ok(ArchiveContent::Snapshot(snapshot)) => snapshot,
         Err(error) if error.raw_os_error().is_some() => return Err(error.into()),
         _ => return Err(DownloadError::Incomplete(cause)),
@@ -88,15 +128,21 @@ pub async fn download_snapshot(
 /// Writes the body to `file` until it ends, breaks off or stalls, and returns the cause to report
 /// if the file is invalid. Only the checksums can tell whether it is complete, because Consul
 /// reports a late error with the status 200.
-async fn receive(mut response: Response, mut file: &File) -> io::Result<String> {
+async fn receive(mut response: Response, mut file: &File, started: Instant) -> io::Result<String> {
     loop {
-        match timeout(STALL_TIMEOUT, response.chunk()).await {
+        let chunk = timeout(STALL_TIMEOUT, response.chunk()).await;
+        let hint = http_timeout_hint(started.elapsed());
+        match chunk {
             Ok(Ok(Some(chunk))) => file.write_all(&chunk)?,
-            Ok(Ok(None)) => return Ok("is truncated or damaged".to_owned()),
-            Ok(Err(error)) => return Ok(format!("broke off: {}", error_chain(&error))),
+            Ok(Ok(None)) => return Ok(format!("is truncated or damaged{hint}")),
+            Ok(Err(error)) => return Ok(format!("broke off: {}{hint}", error_chain(&error))),
             Err(_) => return Ok(format!("stalled for {} s", STALL_TIMEOUT.as_secs())),
         }
     }
+}
+
+async fn verify(file: &Path) -> io::Result<ArchiveContent> {
+    with_status(|| "Verifying the snapshot".to_owned(), content(file)).await
 }
 
 /// Gives a download its final name, and flushes it to disk, because a later step may destroy the
@@ -120,9 +166,9 @@ fn offset(mut file: &File) -> io::Result<u64> {
 
 /// Verifies `file`, or returns why it cannot be restored. A corrupt snapshot can crash the leader.
 pub async fn check_snapshot(file: &Path) -> Result<Snapshot, String> {
-    let _status = StatusLine::show("Verifying the snapshot");
-    let why = match content(file).await {
+    let why = match verify(file).await {
         Ok(ArchiveContent::Snapshot(snapshot)) => return Ok(snapshot),
+        Ok(ArchiveContent::Mispacked(packaging)) => return Err(packaging.explain(file)),
         Ok(ArchiveContent::SavedData) => {
             format!("It contains a server's saved data. {RESTORE_HINT}")
         }
@@ -144,7 +190,13 @@ impl Upload {
     }
 
     /// Sends the snapshot, and waits until Consul has restored it.
-    pub async fn restore(&self, api: &AgentClient) -> Result<(), consul::Error> {
+    pub async fn restore(&self, api: &AgentClient) -> Result<(), RequestError> {
+        let started = Instant::now();
+        let result = self.send(api).await;
+        result.map_err(|error| RequestError::new(error, started.elapsed()))
+    }
+
+    async fn send(&self, api: &AgentClient) -> Result<(), consul::Error> {
         let file = self.file.try_clone().map_err(|error| consul::Error::File {
             path: "the snapshot".into(),
             reason: error.to_string(),
@@ -164,5 +216,41 @@ impl Upload {
     /// Whether Consul may have received the whole file. It changes nothing until it has.
     pub fn may_have_arrived(&self) -> bool {
         !offset(&self.file).is_ok_and(|sent| sent < self.size)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_transfer_that_breaks_late_names_consuls_timeouts() {
+        let closed = || consul::Error::Closed { url: String::new() };
+        let response = |message: &str| consul::Error::Status {
+            url: String::new(),
+            status: 500,
+            message: message.to_owned(),
+        };
+        for (error, seconds, expected) in [
+            (closed(), 29, false),
+            (closed(), 30, true),
+            (
+                response("failed to read snapshot file: i/o timeout"),
+                30,
+                true,
+            ),
+            (
+                response("Raft error when restoring snapshot: leadership lost"),
+                30,
+                false,
+            ),
+        ] {
+            let text = RequestError::new(error, Duration::from_secs(seconds)).to_string();
+            assert_eq!(
+                text.contains("http_config.read_timeout"),
+                expected,
+                "{text}"
+            );
+        }
     }
 }

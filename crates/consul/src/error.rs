@@ -135,6 +135,29 @@ impl Error {
             if message.split("/snapshot").skip(1).any(|rest| rest.starts_with(char::is_numeric)))
     }
 
+    /// Whether a restore failed while Consul was reading the archive into its temporary file, which
+    /// it does before it changes anything. An error of Raft or of the connection proves no such
+    /// thing, even if it is a follower's connection to the leader.
+    pub fn is_snapshot_unread(&self) -> bool {
+        const READER_ERRORS: [&str; 5] = [
+            "failed to decompress snapshot",
+            "failed to read snapshot file",
+            "unread uncompressed bytes remain",
+            "gzip: invalid",
+            " temp snapshot",
+        ];
+        matches!(self, Self::Status { message, .. }
+            if !message.contains("Raft error") && READER_ERRORS.iter().any(|text| message.contains(text)))
+    }
+
+    /// Whether the connection broke during a request, or Consul stopped reading the request's body.
+    pub fn is_cut_off(&self) -> bool {
+        match self {
+            Self::Status { message, .. } => message.contains("i/o timeout"),
+            _ => matches!(self, Self::Closed { .. } | Self::Unreachable { .. }),
+        }
+    }
+
     /// Whether Raft refused a snapshot, because the server has applied no log entry since it
     /// started, or since the voters changed.
     pub fn needs_write_before_snapshot(&self) -> bool {

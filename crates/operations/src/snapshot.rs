@@ -1,17 +1,19 @@
 //! `convene snapshot save` and `convene snapshot restore`. They reach Consul's API through the same
 //! tunnels as a rescue, so they write no file in a Pod, and pass the token only in a header.
 
+mod origin;
 mod restore;
 mod save;
+mod undo;
 
-pub use restore::{preview_restore, restore, verify};
+pub use restore::{RestoreOptions, preview_restore, restore, verify};
 pub use save::save;
 
 use convene_cluster::collect::Collector;
 use convene_cluster::invocation::{convene_command, export_token_command};
 use convene_cluster::model::{View, WriteAvailability};
 use convene_cluster::signals::InterruptSignals;
-use convene_cluster::transfer::archive::Snapshot;
+use convene_cluster::transfer::Snapshot;
 use convene_consul::{self as consul, AgentClient};
 use convene_report::{Failure, Reason};
 
@@ -86,7 +88,7 @@ fn denial(view: &View, error: &str) -> Failure {
     Failure::new(Reason::SnapshotDenied, message)
 }
 
-fn describe(Snapshot { index, size }: Snapshot) -> String {
+fn describe(&Snapshot { index, size, .. }: &Snapshot) -> String {
     let size = match size {
         ..1_000_000 => format!("{:.1} kB", size as f64 / 1e3),
         _ => format!("{:.1} MB", size as f64 / 1e6),

@@ -573,12 +573,21 @@ reasons! {
     /// Consul cannot write the temporary file through which it saves or restores a snapshot. To do:
     /// Mount an `emptyDir` at `/tmp` that has room for the uncompressed data.
     SnapshotTempDirUnusable => NeedsOperator,
-    /// The file to restore is damaged or is not a snapshot, so nothing was changed. To do: Use
-    /// another file.
+    /// The file to restore is damaged, is not a snapshot, or is packed in a way that Consul
+    /// rejects, so nothing was changed. To do: Run the command in the message, or use another file.
     SnapshotInvalid => NeedsOperator,
     /// The cluster has no leader or several, so nothing was restored. To do: Run
     /// [`convene rescue`](../runbook.md#rescue) with `--restore`.
     RestoreNeedsLeader => NeedsOperator,
+    /// No server in the snapshot is a Raft peer of this cluster, so nothing was restored. To do:
+    /// Check the file, the context and the namespace. Then add `--allow-other-servers`.
+    RestoreFromOtherServers => NeedsOperator,
+    /// The present data could not be saved, so nothing was restored. To do: Remove the cause, or
+    /// add `--skip-save`.
+    RestoreSaveFailed => NeedsOperator,
+    /// Consul could not read the uploaded snapshot, so nothing was restored. To do: Follow Consul's
+    /// error in the message.
+    RestoreRejected => NeedsOperator,
     /// A restore failed or was interrupted after the upload, so Consul may have replaced its data.
     /// To do: See [If a restore is interrupted](../backups.md#if-a-restore-is-interrupted).
     RestoreUnconfirmed => NeedsOperator,

@@ -8,7 +8,7 @@ use convene_cluster::model::slow::SLOW_POD_TIMEOUT;
 use convene_cluster::progress::{self, with_status};
 use convene_cluster::transfer::archive::content;
 use convene_cluster::transfer::{
-    DATA_TIMEOUT, DownloadError, STALL_TIMEOUT, Upload, download_snapshot, persist,
+    DATA_TIMEOUT, DownloadError, RequestError, STALL_TIMEOUT, Upload, download_snapshot, persist,
 };
 use convene_consul as consul;
 use convene_consul::http::acl::AclBootstrap;
@@ -73,6 +73,14 @@ impl From<consul::Error> for ActionError {
     }
 }
 
+impl From<RequestError> for ActionError {
+    fn from(error: RequestError) -> Self {
+        let mut this = Self::from(error.cause);
+        this.message += error.hint;
+        this
+    }
+}
+
 pub async fn execute(command: &StepCommand, collector: &mut Collector) -> Result<(), ActionError> {
     match command {
         StepCommand::Save(archives) => save_all(archives).await?,
@@ -121,11 +129,16 @@ pub async fn execute(command: &StepCommand, collector: &mut Collector) -> Result
             })?;
         }
         StepCommand::Restore { server, file } => {
-            Upload::open(file)?
+            let upload = Upload::open(file)?;
+            upload
                 .restore(&collector.require_api(server)?)
                 .await
                 .map_err(|error| ActionError {
-                    kind: ActionErrorKind::RestoreSent,
+                    kind: if upload.may_have_arrived() && !error.cause.is_snapshot_unread() {
+                        ActionErrorKind::RestoreSent
+                    } else {
+                        ActionErrorKind::RestoreNotApplied
+                    },
                     ..error.into()
                 })?;
         }

@@ -51,8 +51,10 @@ pub enum ActionErrorKind {
     /// A temporary agent, needed to snapshot a copy of the Raft log, cannot start in the server's
     /// container. That agent has no data, so the log is not the cause.
     NoSecondAgent,
-    /// The request that sends a snapshot to the leader failed.
+    /// The request that sends a snapshot to the leader failed, and may have replaced the data.
     RestoreSent,
+    /// That request failed before Consul had read the whole snapshot, so it changed nothing.
+    RestoreNotApplied,
     Other,
 }
 

@@ -47,7 +47,7 @@ pub async fn rescue(mut collector: Collector, request: &RescueRequest) -> Result
     if let Some(file) = &request.restore
         && let Err(refusal) = check_snapshot(file).await
     {
-        print(wrapped(&refusal, "    "));
+        print(fitted(&refusal));
         return Ok(Code::NeedsOperator);
     }
     let (started, view) = (Instant::now(), collector.collect_for_rescue().await?);
@@ -298,7 +298,9 @@ impl Rescue<'_> {
         if let Some(error) = &mut step_error
             && !matches!(
                 error.kind,
-                ActionErrorKind::Disconnected | ActionErrorKind::RestoreSent
+                ActionErrorKind::Disconnected
+                    | ActionErrorKind::RestoreSent
+                    | ActionErrorKind::RestoreNotApplied
             )
             && !(step.action.is_read_only() && signals.was_received())
             && !self.collector.kube().is_reachable().await

@@ -10,12 +10,15 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 use std::process::Command;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use support::deadline::BoundedOutput;
+use support::fake_agent::until_printed;
 use support::http::{MockRequest, accept, serve_bytes};
 use support::server::{LocalServer, new_ip};
 
 const SAVE: [&str; 2] = ["save", "saved.snap"];
 const RESTORE: [&str; 3] = ["restore", "backup.snap", "--yes"];
+const ONLY_RESTORE: [&str; 4] = ["restore", "backup.snap", "--yes", "--skip-save"];
 const EARLIER: &str = "an earlier snapshot";
 /// More than the socket buffers can hold.
 const LARGE: usize = 20_000_000;
@@ -258,7 +261,7 @@ fn broken_transfer_names_its_cause() {
 
     let cluster = raw_server(|_, _, _| {});
     cluster.create_snapshot(LARGE);
-    let error = stderr(&mut cluster.snapshot(&RESTORE));
+    let error = stderr(&mut cluster.snapshot(&ONLY_RESTORE));
     assert!(
         error.contains("SnapshotInterrupted") && error.contains(" /tmp "),
         "{error}"
@@ -310,12 +313,13 @@ fn ctrl_c_during_a_transfer_changes_nothing() {
     let cluster = stalling_server();
     fs::write(cluster.path("saved.snap"), EARLIER).unwrap();
     cluster.create_snapshot(LARGE);
-    for arguments in [&SAVE[..], &RESTORE] {
+    for arguments in [&SAVE[..], &RESTORE, &ONLY_RESTORE] {
         assert_eq!(
             interrupted(&cluster, arguments, "stalled"),
             "75 SnapshotInterrupted"
         );
         assert_earlier_file_is_untouched(&cluster);
+        assert!(cluster.copies_in("").is_empty());
         fs::remove_file(cluster.path("stalled")).unwrap();
     }
 }
@@ -332,20 +336,134 @@ fn ctrl_c_after_the_upload_reports_an_unknown_result() {
 }
 
 #[test]
-fn failed_restore_is_not_retried() {
-    let (cluster, requests) = one_server(|_, _| (500, "leadership lost".into()));
-    assert_eq!(
-        outcome(&mut cluster.snapshot(&RESTORE)),
-        "78 RestoreUnconfirmed"
+fn failed_restore_is_not_retried_and_only_a_read_error_proves_that_nothing_changed() {
+    #[rustfmt::skip]
+    let cases = [
+        ("failed to read snapshot file: failed reading snapshot: unexpected EOF", "78 RestoreRejected"),
+        ("failed to decompress snapshot: gzip: invalid header", "78 RestoreRejected"),
+        ("512 unread uncompressed bytes remain", "78 RestoreRejected"),
+        ("Raft error when restoring snapshot: leadership lost", "78 RestoreUnconfirmed"),
+        ("failed to decode response: EOF", "78 RestoreUnconfirmed"),
+        ("leadership lost", "78 RestoreUnconfirmed"),
+    ];
+    for (error, expected) in cases {
+        let (cluster, requests) = one_server(move |number, snapshot| match number {
+            1 => (200, snapshot),
+            _ => (500, error.into()),
+        });
+        assert_eq!(outcome(&mut cluster.snapshot(&RESTORE)), expected);
+        assert_eq!(methods(&requests), ["DELETE", "GET", "PUT"]);
+        assert_eq!(cluster.copies_in("").len(), 1);
+    }
+}
+
+#[test]
+fn rescue_points_to_the_interrupted_restore_only_if_the_data_may_have_changed() {
+    type Respond = fn(usize, &MockRequest) -> Option<Response>;
+    fn fail(request: &MockRequest, error: &str) -> Option<Response> {
+        (is_snapshot(request) && request.method == "PUT").then(|| (500, error.into()))
+    }
+    let cases: [(Respond, _); 2] = [
+        (|_, it| fail(it, "failed to read snapshot file: EOF"), false),
+        (|_, it| fail(it, "Raft error when restoring snapshot"), true),
+    ];
+    for (respond, expected) in cases {
+        let cluster = three_servers(respond);
+        cluster.touch("pasted");
+        let output = cluster.rescue(&["--yes", "--restore=backup.snap"], 78);
+        let has_link = output.contains("#if-a-restore-is-interrupted");
+        assert_eq!(has_link, expected, "{output}");
+    }
+}
+
+#[test]
+fn restore_stops_after_one_failed_attempt_to_save() {
+    for (status, expected) in [
+        (200, "78 RestoreSaveFailed"),
+        (500, "78 RestoreSaveFailed"),
+        (403, "78 SnapshotDenied"),
+    ] {
+        let (cluster, requests) = one_server(move |_, _| (status, "no snapshot".into()));
+        assert_eq!(outcome(&mut cluster.snapshot(&RESTORE)), expected);
+        assert_eq!(methods(&requests), ["DELETE", "GET"]);
+        assert!(cluster.copies_in("").is_empty());
+        assert!(stderr(&mut cluster.snapshot(&RESTORE)).contains("--skip-save"));
+    }
+}
+
+#[test]
+fn restore_saves_to_a_new_private_file_unless_told_not_to() {
+    let (cluster, requests) = one_server(|_, snapshot| (200, snapshot));
+    assert_eq!(outcome(&mut cluster.snapshot(&RESTORE[..2])), "1");
+    assert_eq!(outcome(&mut cluster.snapshot(&ONLY_RESTORE)), "0");
+    assert_eq!(methods(&requests), ["DELETE", "DELETE", "PUT"]);
+    for count in 1..=2 {
+        assert_eq!(outcome(&mut cluster.snapshot(&RESTORE)), "0");
+        assert_eq!(cluster.copies_in("").len(), count);
+    }
+    for copy in cluster.copies_in("") {
+        assert!(is_same(&copy, &cluster.path("backup.snap")));
+        assert_eq!(copy.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    }
+    assert!(
+        requests
+            .lock()
+            .unwrap()
+            .iter()
+            .all(|it| it.query.is_empty())
     );
-    assert_eq!(methods(&requests), ["DELETE", "PUT"]);
+}
+
+#[test]
+fn restore_in_a_read_only_directory_saves_to_the_temporary_one() {
+    let (cluster, _) = one_server(|_, snapshot| (200, snapshot));
+    let file = cluster.path("backup.snap");
+    let mut restore = cluster.snapshot(&["restore", "--yes", file.to_str().unwrap()]);
+    // Not even root can create a file in /proc.
+    restore.current_dir("/proc");
+    restore.env("TMPDIR", cluster.path("scratch"));
+    assert_eq!(outcome(&mut restore), "78 RestoreSaveFailed");
+    fs::create_dir(cluster.path("scratch")).unwrap();
+    assert_eq!(outcome(&mut restore), "0");
+    assert_eq!(cluster.copies_in("scratch").len(), 1);
+}
+
+#[test]
+fn long_transfer_prints_lines_without_a_terminal() {
+    let (cluster, mut save) = (stalling_server(), LocalServer::new("snapshot"));
+    save.spawn(cluster.snapshot(&SAVE));
+    until_printed(&save, "0 MB");
+    assert_eq!(save.stop(), 75);
+}
+
+#[test]
+#[ignore = "slow: the transfers break after 30 s"]
+fn transfer_that_breaks_late_names_consuls_timeouts() {
+    std::thread::scope(|scope| {
+        for arguments in [&RESTORE[..], &ONLY_RESTORE] {
+            scope.spawn(move || {
+                let cluster = raw_server(|mut client, head, _| {
+                    for part in ["HTTP/1.1 200 OK\r\n\r\n", "partial"] {
+                        std::thread::sleep(Duration::from_secs(15));
+                        if head.starts_with(b"GET") {
+                            let _ = client.write_all(part.as_bytes());
+                        }
+                    }
+                });
+                cluster.create_snapshot(100);
+                let error = stderr(&mut cluster.snapshot(arguments));
+                assert!(error.contains("http_config.write_timeout"), "{error}");
+                assert!(error.contains("#without-the-convene-cli"), "{error}");
+            });
+        }
+    });
 }
 
 #[test]
 fn unusable_file_is_rejected_before_any_request() {
     let (cluster, _) = one_server(|_, _| (200, Vec::new()));
     symlink("saved.snap", cluster.path("link")).unwrap();
-    let damage = "echo >>state.bin; tar czf damaged.snap meta.json state.bin SHA256SUMS";
+    let damage = "echo >>state.bin; tar -czb 1 -f damaged.snap meta.json state.bin SHA256SUMS";
     support::command::run(cluster.program("sh").args(["-ec", damage])).unwrap();
     for (arguments, expected) in [
         (&["save", "link"][..], "64 InvalidConfiguration"),

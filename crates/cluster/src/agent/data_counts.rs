@@ -57,6 +57,15 @@ impl DataCounts {
         })
     }
 
+    /// Whether a request without a token lists any KV or configuration entry. ACLs filter lists
+    /// silently, so `false` proves nothing.
+    pub async fn has_public_entries(api: &AgentClient) -> bool {
+        let mut api = api.clone();
+        api.token = None;
+        count(&api, "/v1/kv/?keys&separator=/").await > Some(0)
+            || count(&api, "/v1/config/").await > Some(0)
+    }
+
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }

@@ -1,20 +1,34 @@
 //! Replaces the data of a cluster that has a leader with a snapshot.
 
+use super::origin::{Origin, PresentData, needs_consent};
+use super::undo::save_present_data;
 use super::{WITHOUT_CLI, api, denial, describe, failed_test_write, no_server_responds, rejection};
 use convene_cluster::collect::Collector;
 use convene_cluster::invocation::{convene_command, rescue_command};
 use convene_cluster::model::{DataCounts, View};
 use convene_cluster::signals::InterruptSignals;
 use convene_cluster::status;
-use convene_cluster::transfer::archive::Snapshot;
-use convene_cluster::transfer::{Upload, check_snapshot};
+use convene_cluster::transfer::{RequestError, Snapshot, Upload, check_snapshot};
 use convene_consul::AgentClient;
 use convene_consul::credentials::Secret;
 use convene_report::terminal::{fitted, print};
 use convene_report::{Advice, Failure, Layout, Reason, advice, quoted, terminal};
+use k8s_openapi::jiff::Timestamp;
 use std::path::Path;
 
-/// A snapshot file whose checksums match.
+const OTHER_SERVERS: &str = "The snapshot is from another cluster, or all of this cluster's disks \
+    have been replaced since it was taken";
+
+/// The safeguards of a restore that the operator has waived.
+#[derive(Debug, Clone, Copy)]
+pub struct RestoreOptions {
+    /// Whether a snapshot of other servers may replace data.
+    pub allows_other_servers: bool,
+    /// Whether to restore without first saving the present data.
+    pub skips_save: bool,
+}
+
+/// A snapshot file that Consul can read.
 pub struct VerifiedFile<'a> {
     path: &'a Path,
     snapshot: Snapshot,
@@ -27,6 +41,19 @@ struct Destination<'a> {
     api: AgentClient,
     /// The token with which the ACLs of a new cluster must first be bootstrapped.
     bootstrap_token: Option<&'a Secret>,
+    /// Whether the ACLs are not bootstrapped, and no data was written without them.
+    is_new: bool,
+}
+
+impl Destination<'_> {
+    /// Lists all KV entries, which takes time and memory in proportion to the data.
+    async fn present_data(&self) -> PresentData {
+        if self.is_new {
+            return PresentData::NewCluster;
+        }
+        let counts = DataCounts::query(&self.api).await;
+        counts.map_or(PresentData::Unknown, PresentData::Counted)
+    }
 }
 
 /// Opens and verifies a snapshot file.
@@ -49,39 +76,91 @@ pub async fn verify(path: &Path) -> Result<VerifiedFile<'_>, Failure> {
 pub async fn preview_restore(
     mut collector: Collector,
     file: &VerifiedFile<'_>,
+    options: RestoreOptions,
 ) -> Result<(), Failure> {
     let view = collector.collect().await?;
     print(status::summary_with_header(&view));
     let destination = destination(&collector, &view, file.path).await?;
-    let counts = DataCounts::query(&destination.api).await;
+    let origin = Origin::of(&file.snapshot, &view);
+    let present_data = destination.present_data().await;
+    let counts = match present_data {
+        PresentData::Counted(counts) => format!(" ({counts})"),
+        PresentData::NewCluster | PresentData::Unknown => String::new(),
+    };
     print(fitted(&format!(
-        "\nRestoring {} ({}) would replace all data in this cluster{}.",
+        "\nRestoring {} ({}) would replace all data in this cluster{counts}.\n{}",
         file.path.display(),
-        describe(file.snapshot),
-        counts.map_or_default(|counts| format!(" ({counts})"))
+        describe(&file.snapshot),
+        provenance(&file.snapshot, origin, view.now)
     )));
-    // A cluster whose ACLs are not bootstrapped denies a snapshot.
-    print_steps(&if destination.bootstrap_token.is_some() {
-        print("It would first bootstrap the cluster's ACLs with your token.");
-        advice!["nothing was changed. To restore, add --yes."]
-    } else {
-        advice![
-            "nothing was changed. To restore, add --yes. To be able to undo that, first run:",
-            Advice::command(convene_command(&view, "snapshot save before-restore.snap"))
-        ]
-    });
+    if destination.bootstrap_token.is_some() {
+        print("The restore would first bootstrap the cluster's ACLs with your token.");
+    }
+    if !destination.is_new && !options.skips_save {
+        print("Before the upload, the present data would be saved to a new file.");
+    }
+    print_steps(
+        &if needs_consent(origin, present_data) && !options.allows_other_servers {
+            advice![
+                "nothing was changed. Check the file, the context and the namespace.",
+                "to restore all the same, add --yes and --allow-other-servers."
+            ]
+        } else {
+            advice!["nothing was changed. To restore, add --yes."]
+        },
+    );
     Ok(())
 }
 
-/// Restores the snapshot, and prints the next steps. Never retries, because a snapshot that has
-/// killed one leader would kill the next one too.
-pub async fn restore(mut collector: Collector, file: &VerifiedFile<'_>) -> Result<(), Failure> {
+/// Says when and on which servers a snapshot was taken.
+fn provenance(snapshot: &Snapshot, origin: Origin, now: Timestamp) -> String {
+    let time = snapshot.taken.map_or_else(
+        || "an unknown time".to_owned(),
+        |taken| format!("{taken:.0}{}", age(taken, now)),
+    );
+    let servers = match origin {
+        Origin::ThisCluster => "Its servers are this cluster's".to_owned(),
+        Origin::OtherServers => format!("Its servers are NOT this cluster's. {OTHER_SERVERS}"),
+        Origin::Unknown => "It is unknown whether its servers are this cluster's".to_owned(),
+    };
+    format!("The snapshot was taken at {time}. {servers}.")
+}
+
+fn age(time: Timestamp, now: Timestamp) -> String {
+    let age = now.duration_since(time);
+    match age.as_hours() {
+        _ if age.is_negative() => String::new(),
+        ..2 => format!(" ({} min ago)", age.as_mins()),
+        hours @ 2..48 => format!(" ({hours} hours ago)"),
+        hours => format!(" ({} days ago)", hours / 24),
+    }
+}
+
+/// Saves the present data, restores the snapshot, and prints the next steps. Never retries, because
+/// a snapshot that has killed one leader would kill the next one too.
+pub async fn restore(
+    mut collector: Collector,
+    file: &VerifiedFile<'_>,
+    options: RestoreOptions,
+) -> Result<(), Failure> {
     let view = collector.collect().await?;
+    print(status::header(&view));
+    let destination = destination(&collector, &view, file.path).await?;
+    let origin = Origin::of(&file.snapshot, &view);
+    print(fitted(&provenance(&file.snapshot, origin, view.now)));
+    // The first condition only avoids counting the data.
+    if origin == Origin::OtherServers
+        && !options.allows_other_servers
+        && needs_consent(origin, destination.present_data().await)
+    {
+        return Err(other_servers(&view, file.path));
+    }
     let Destination {
         server,
         api,
         bootstrap_token,
-    } = destination(&collector, &view, file.path).await?;
+        is_new,
+    } = destination;
     if let Some(token) = bootstrap_token {
         api.bootstrap_acls_with(token).await.map_err(|error| {
             let message = format!(
@@ -92,26 +171,37 @@ pub async fn restore(mut collector: Collector, file: &VerifiedFile<'_>) -> Resul
         })?;
         print("Bootstrapped the cluster's ACLs with your token.");
     }
+    if !is_new && !options.skips_save {
+        save_present_data(&view, server, &api).await?;
+    }
     let mut signals = InterruptSignals::catch_except_hangup();
     tokio::select! {
-        result = file.upload.restore(&api) => result.map_err(|error| {
-            // Consul's response can get lost when it closes the connection during the upload.
-            let hint = ". If this repeats, check that Consul has a writable /tmp with room for the \
-                        uncompressed data";
-            rejection(&view, server, &error)
-                .unwrap_or_else(|| unfinished(&file.upload, &format!("failed: {error}"), hint))
-        })?,
+        result = file.upload.restore(&api) => {
+            result.map_err(|error| request_failure(&view, server, &file.upload, &error))?;
+        }
         () = signals.next() => return Err(unfinished(&file.upload, "was interrupted", "")),
     }
     print(fitted(&format!(
         "Restored {} ({}) into {} in namespace {}.",
         file.path.display(),
-        describe(file.snapshot),
+        describe(&file.snapshot),
         view.stateful_set_ref(),
         view.kubectl.namespace
     )));
     print_steps(&next_steps(&view));
     Ok(())
+}
+
+fn other_servers(view: &View, file: &Path) -> Failure {
+    let message = format!(
+        "nothing was restored, because no server in {} is a Raft peer of {} in namespace {}, which \
+         may have data of its own. {OTHER_SERVERS}. Check the file, the context and the namespace. \
+         To replace the data all the same, add --allow-other-servers",
+        file.display(),
+        view.stateful_set_ref(),
+        view.kubectl.namespace
+    );
+    Failure::new(Reason::RestoreFromOtherServers, message)
 }
 
 /// Chooses the server, and fails if the cluster has no leader or denies the token. A denial that
@@ -157,6 +247,7 @@ async fn destination<'a>(
     }
     Ok(Destination {
         server: &server.name,
+        is_new: bootstrap_token.is_some() && !DataCounts::has_public_entries(&api).await,
         api,
         bootstrap_token,
     })
@@ -169,6 +260,26 @@ async fn why_denied(api: &AgentClient) -> Option<String> {
         Err(error) if error.is_unknown_token() => Some(error.to_string()),
         Ok(true) | Err(_) => None,
     }
+}
+
+/// Explains a failed request, and whether it can have changed the data.
+fn request_failure(view: &View, server: &str, upload: &Upload, error: &RequestError) -> Failure {
+    let is_unread = error.cause.is_snapshot_unread();
+    if let Some(mut failure) = rejection(view, server, &error.cause) {
+        if is_unread {
+            failure.message += ". Nothing was restored";
+        }
+        return failure;
+    }
+    if is_unread && upload.may_have_arrived() {
+        let message =
+            format!("nothing was restored, because Consul could not read the snapshot: {error}");
+        return Failure::new(Reason::RestoreRejected, message);
+    }
+    // Consul's response can get lost when it closes the connection during the upload.
+    let hint = ". If this repeats, check that Consul has a writable /tmp with room for the \
+                uncompressed data";
+    unfinished(upload, &format!("failed: {error}"), hint)
 }
 
 fn unfinished(upload: &Upload, outcome: &str, hint: &str) -> Failure {

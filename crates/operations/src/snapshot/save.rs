@@ -4,6 +4,7 @@ use super::{api, describe, failed_test_write, no_server_responds, rejection};
 use convene_cluster::collect::Collector;
 use convene_cluster::invocation::rescue_command;
 use convene_cluster::model::{Server, View, WriteAvailability};
+use convene_cluster::status;
 use convene_cluster::transfer::{DATA_TIMEOUT, DownloadError, download_snapshot};
 use convene_consul::http::Consistency;
 use convene_report::terminal::{fitted, print};
@@ -25,6 +26,9 @@ pub async fn save(mut collector: Collector, file: &Path) -> Result<(), Failure> 
     let mut attempts = 1;
     loop {
         let view = collector.collect().await?;
+        if attempts == 1 {
+            print(status::header(&view));
+        }
         match save_from_any(&collector, &view, file).await {
             Err(Failure {
                 reason: Reason::SnapshotFailed | Reason::SnapshotInterrupted,
@@ -97,7 +101,7 @@ async fn save_from(
     print(fitted(&format!(
         "Saved {} ({}) from {server} in namespace {}.",
         file.display(),
-        describe(snapshot),
+        describe(&snapshot),
         view.kubectl.namespace
     )));
     Ok(())
@@ -135,20 +139,24 @@ fn failure(view: &View, server: &str, file: &Path, error: &DownloadError) -> Fai
                  run the command from a machine closer to the cluster"
             ),
         ),
-        DownloadError::Consul(error) => rejection(view, server, error).unwrap_or_else(|| {
-            let fix = if let Some(why) = failed_test_write(view) {
-                format!("Before that, {why}")
-            } else if !view.accepts_writes() {
-                let rescue = rescue_command(view);
-                format!("Consul needs a leader. `{rescue}` saves the disks before it repairs that")
-            } else if error.needs_write_before_snapshot() {
-                "Write any KV entry or wait a minute, and try again".to_owned()
-            } else {
-                "Read that server's log".to_owned()
-            };
-            let message = format!("{server} returned no snapshot: {error}. {fix}");
-            Failure::new(Reason::SnapshotFailed, message)
-        }),
+        DownloadError::Consul(error) => {
+            rejection(view, server, &error.cause).unwrap_or_else(|| {
+                let fix = if let Some(why) = failed_test_write(view) {
+                    format!("Before that, {why}")
+                } else if !view.accepts_writes() {
+                    let rescue = rescue_command(view);
+                    format!(
+                        "Consul needs a leader. `{rescue}` saves the disks before it repairs that"
+                    )
+                } else if error.cause.needs_write_before_snapshot() {
+                    "Write any KV entry or wait a minute, and try again".to_owned()
+                } else {
+                    "Read that server's log".to_owned()
+                };
+                let message = format!("{server} returned no snapshot: {error}. {fix}");
+                Failure::new(Reason::SnapshotFailed, message)
+            })
+        }
     }
 }
 

@@ -113,17 +113,20 @@ pub fn resume_and_restore(situation: &Situation) -> RuleResult {
         return Ok(vec![Action::ResumeRollouts.because("resume rollouts")]);
     }
     // A snapshot that has killed one leader would kill the next one too.
-    let failure = situation
-        .history
-        .attempts_for(&Action::Restore)
-        .filter_map(|attempt| attempt.error.as_ref())
-        .find(|error| error.kind == ActionErrorKind::RestoreSent);
-    if let Some(error) = failure {
-        return Err(Blocker::needs_operator(
-            format!("the restore failed: {}", error.message),
-            "Consul may have replaced its data all the same. Remove the cause, and run the rescue \
-             again: docs/backups.md#if-a-restore-is-interrupted",
-        ));
+    let attempts = situation.history.attempts_for(&Action::Restore);
+    for error in attempts.filter_map(|attempt| attempt.error.as_ref()) {
+        let fix = match error.kind {
+            ActionErrorKind::RestoreSent => {
+                "Consul may have replaced its data all the same. Remove the cause, and run the \
+                 rescue again: docs/backups.md#if-a-restore-is-interrupted"
+            }
+            ActionErrorKind::RestoreNotApplied => {
+                "Nothing was restored. Remove the cause, and run the rescue again."
+            }
+            _ => continue,
+        };
+        let problem = format!("the restore failed: {}", error.message);
+        return Err(Blocker::needs_operator(problem, fix));
     }
     match &situation.request.restore {
         Some(file) if !situation.history.has_restored() => {

@@ -286,6 +286,7 @@ fn snapshot_is_sent_only_once() {
     };
     for (kind, expected) in [
         (ActionErrorKind::RestoreSent, Err(Needs::Operator)),
+        (ActionErrorKind::RestoreNotApplied, Err(Needs::Operator)),
         // The step failed before it had sent the snapshot.
         (ActionErrorKind::Other, Ok(vec![Action::Restore])),
     ] {
