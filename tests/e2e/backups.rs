@@ -2,8 +2,22 @@
 
 use reqwest::Method;
 use serde_json::{Value, json};
+use support::namespace::doc_commands::block;
 use support::namespace::{TestNamespace, consul_upgrade};
 use support::whole_state::Acls;
+
+/// Returns the name of the latest backup.
+pub fn latest(servers: &TestNamespace) -> String {
+    let list = servers.sh(&block("backups.md", "Restore a backup", "backup list"));
+    let mut names = list.split_whitespace();
+    let latest = names.rfind(|name| name.contains("-keys_"));
+    latest.unwrap().to_owned()
+}
+
+pub fn restore_latest(servers: &TestNamespace) {
+    let backup = [("BACKUP", &*latest(servers))];
+    servers.run_block("backups.md", "Restore a backup", "backup restore", &backup);
+}
 
 #[test]
 fn backup_restores_data_after_all_volumes_are_lost() {
@@ -12,13 +26,11 @@ fn backup_restores_data_after_all_volumes_are_lost() {
     let keys = || servers.request_any(Method::GET, "/v1/kv/?keys&separator=/&consistent", "");
     servers.request_any(Method::PUT, "/v1/kv/a", "1");
     let state = servers.store_whole_state(Acls::Off);
-    servers.run_block("backups.md", "Back up", "job/backup", &[]);
+    servers.run_block("backups.md", "Back up", "backup now", &[]);
     run("runbook.md", "All volumes are lost");
     servers.wait_for_cluster(3);
     servers.request_any(Method::PUT, "/v1/kv/b", "2");
-    for job in ["job/preview", "job/restore"] {
-        servers.run_block("backups.md", "Restore a backup", job, &[]);
-    }
+    restore_latest(&servers);
     servers.assert_whole_state(&state);
     assert_eq!(keys(), json!(["a", "whole/"]));
     // The snapshot restores the previous servers' catalog entries, which have the same names but
@@ -51,8 +63,7 @@ fn backup_restores_data_after_all_volumes_are_lost() {
     let version = [("IMAGE", newest.as_str())];
     let rehearsed = servers.run_commands_with("upgrade.md", "Upgrade Consul", &version);
     rehearsed.unwrap();
-    let log = servers.kubectl("logs job/rehearsal");
+    let log = servers.kubectl("logs job/consul-backup-rehearsal");
     assert!(!log.contains("first backup"), "{log}");
-    let upgrade = servers.get("job rehearsal").remove(0);
-    assert_eq!(upgrade["status"]["succeeded"], 1);
+    servers.kubectl("wait job/consul-backup-rehearsal --for=condition=Complete");
 }

@@ -14,6 +14,7 @@
 mod absent_pods;
 mod backups;
 mod clients;
+mod day_two;
 mod documentation;
 mod examples;
 mod external;
@@ -27,7 +28,6 @@ mod operations;
 mod recovery;
 mod rescue;
 mod restarts;
-mod secrets;
 mod snapshot;
 mod statefulset;
 mod strict;

@@ -51,8 +51,9 @@ fn every_command_of_the_runbook_works_and_keeps_the_cluster() {
             servers.retry(situation, run);
         } else if situation == "A bad rollout" {
             servers.run_block(page, situation, "rollout undo", &[]);
-        } else if situation == "A new certificate authority" {
-            rotate_ca_with_a_repeated_step(&servers);
+        } else if situation == "A disk or node is permanently lost" {
+            // `day_two` runs the form with the CLI.
+            servers.run_block(page, situation, "delete pvc", &lost);
         } else if situation == snapshot::HEADING {
             snapshot::save_and_restore(&servers, &state, Acls::On);
             for text in ["save -stale", "cat - backup.snap", "deregister"] {
@@ -65,21 +66,4 @@ fn every_command_of_the_runbook_works_and_keeps_the_cluster() {
         servers.request_any(Method::GET, &key, "");
         servers.assert_whole_state(&state);
     }
-}
-
-fn rotate_ca_with_a_repeated_step(servers: &TestNamespace) {
-    let bundle = || servers.sh(r"kubectl get configmap consul-ca -o jsonpath='{.data.ca\.pem}'");
-    let run_step = |text| {
-        servers.run_block("security.md", "A new certificate authority", text, &[]);
-        bundle()
-    };
-    let old = bundle();
-    let both = run_step("consul tls ca create");
-    assert_eq!(run_step("consul tls ca create"), both);
-    run_step("rollout restart statefulset/");
-    run_step("create secret tls");
-    let new = run_step("cmp -");
-    assert_ne!(new, old);
-    assert_eq!(both.trim(), format!("{}\n{}", old.trim(), new.trim()));
-    servers.sh("! ls -d consul-ca-rotation*");
 }

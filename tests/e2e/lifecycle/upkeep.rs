@@ -2,13 +2,12 @@
 //! restores from backups in an encrypted bucket.
 
 use super::{Disruption, Lifecycle};
-use crate::snapshot;
+use crate::{backups, snapshot};
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::iter::repeat_with;
 use std::thread::sleep;
 use std::time::Duration;
-use support::namespace::doc_commands::block;
 use support::namespace::{SERVERS, TestNamespace, consul_upgrade};
 use support::whole_state::Acls;
 
@@ -153,10 +152,7 @@ fn replace_gossip_key(life: &Lifecycle) {
         serde_json::from_str::<Value>(&file).unwrap()["encrypt"].take()
     };
     let old = key();
-    // A keyring change succeeds only if every agent responds within 3 s.
-    servers.retry("a new gossip key", || {
-        servers.run_commands("security.md", "A new gossip key")
-    });
+    life.run("security.md", "A new gossip key", &[]);
     let new = key();
     assert_ne!(new, old);
     let rings = servers.request_any(Method::GET, "/v1/operator/keyring", "");
@@ -197,21 +193,14 @@ fn keys(life: &Lifecycle, prefix: &str) -> Vec<Value> {
 fn restore_some_keys(life: &Lifecycle) {
     let servers = &life.servers;
     servers.request_any(Method::DELETE, "/v1/kv/app/last", "");
-    let restore_keys = block("backups.md", "Restore a backup", "KEYS=");
-    servers.run_script(&restore_keys, &[]).unwrap_err();
-    servers
-        .run_script(&restore_keys, &[("KEYS", "app/")])
-        .unwrap();
-    servers.kubectl("wait job/restore --for=condition=Complete --timeout=5m");
+    let backup = backups::latest(servers);
+    servers.sh(&format!("convene backup restore {backup} --keys=app/ --yes"));
     assert_eq!(keys(life, "app/"), ["app/last", "app/late"]);
 }
 
 fn lose_volumes(life: &Lifecycle) {
     life.run("runbook.md", "All volumes are lost", &[]);
-    for job in ["job/preview", "job/restore"] {
-        life.servers
-            .run_block("backups.md", "Restore a backup", job, &[]);
-    }
+    backups::restore_latest(&life.servers);
     assert_newest_backup(life);
 }
 

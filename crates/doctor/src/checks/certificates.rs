@@ -254,18 +254,28 @@ pub fn certificate_expiring(view: &View) -> Option<Finding> {
 pub fn ca_expiring(view: &View) -> Option<Finding> {
     let expiry = earliest_ca_expiry(view)
         .filter(|expiry| (view.now..view.now + CA_EXPIRY_WARNING).contains(expiry))?;
+    let mut fix =
+        advice!["rotate the CA before it expires: docs/security.md#a-new-certificate-authority"];
+    if view.objects.consul_secure_pod.is_some() {
+        fix = advice![
+            fix,
+            Advice::command(commands::convene_command(view, "rotate ca trust"))
+        ];
+    }
     Some(Finding::for_stateful_set(
         view,
         format!("it expires at {expiry}"),
-        "rotate the CA before it expires: docs/security.md#a-new-certificate-authority",
+        fix,
     ))
 }
 
 pub fn ca_expired(view: &View) -> Option<Finding> {
     let expiry = earliest_ca_expiry(view).filter(|expiry| *expiry < view.now)?;
     let fix = if view.objects.consul_secure_pod.is_some() {
-        "rotate the CA, without the first rollout: docs/security.md#if-the-ca-has-already-expired"
-            .into()
+        advice![
+            "rotate the CA: docs/security.md#if-the-ca-has-already-expired",
+            Advice::command(commands::convene_command(view, "rotate ca trust --force"))
+        ]
     } else {
         let servers = Vec::from_iter(&view.servers);
         advice![

@@ -143,7 +143,7 @@ fn stale_key_finding(view: &View) -> Option<Finding> {
     let fix = if view.objects.consul_secure_pod.is_some() {
         advice![
             "this makes all agents use the key of the Secret, without a restart",
-            commands::use_gossip_key(view, GOSSIP_SECRET)
+            commands::use_stored_gossip_key(view)
         ]
     } else {
         advice![

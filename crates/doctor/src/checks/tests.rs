@@ -510,10 +510,14 @@ fn no_fix_deletes_a_pvc_that_the_servers_share() {
     };
     let mut unshared_deletions = 0;
     for mut view in faulty_views() {
-        if advises(&view, "pvc/data-consul-server-1") {
+        if advises(&view, "pvc/data-consul-server-1")
+            || advises(&view, "replace-disk consul-server-1")
+        {
             unshared_deletions += 1;
             share(&mut view);
-            assert!(!advises(&view, "pvc/"), "{:?}", findings(&view));
+            for deletion in ["pvc/", "replace-disk"] {
+                assert!(!advises(&view, deletion), "{:?}", findings(&view));
+            }
         }
     }
     assert_ne!(unshared_deletions, 0);

@@ -62,7 +62,7 @@ pub fn replace_disk(release: &Release) -> Vec<ListedVoter> {
     let servers = &release.servers;
     let before = ids(&servers.wait_for_voters(3));
     let heading = "A disk or node is permanently lost";
-    let replace = block("runbook.md", heading, "delete pvc");
+    let replace = block("runbook.md", heading, "replace-disk");
     let voters = release.change(3, &format!("LOST=consul-server-2\n{replace}"));
     change_without_restart(release, &block(OPERATE, "Replace a disk", "upgrade.sh"));
 

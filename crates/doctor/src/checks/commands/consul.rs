@@ -1,6 +1,6 @@
 //! The commands that run in a server's Pod.
 
-use super::{exec, kubectl_line, quoted_json};
+use super::{convene_command, exec, kubectl_line, quoted_json};
 use convene_cluster::kubectl::quoted;
 use convene_cluster::model::{Server, View};
 use convene_consul::env_var;
@@ -193,17 +193,12 @@ pub fn move_keyring_aside(view: &View, server: &Server) -> Advice {
     ))
 }
 
-/// Makes all agents use the gossip key in a Secret, through the Pod of `consul-secure`.
-pub fn use_gossip_key(view: &View, secret: &str) -> Advice {
-    let get = format!(r"get secret {secret} -o jsonpath='{{.data.gossip\.json}}'");
-    let install = concat!(
-        "exec -i deployment/consul-secure -- sh -c 'key=$(jq -r .encrypt); ",
-        r#"consul keyring -install="$key" && consul keyring -use="$key"'"#,
-    );
-    Advice::command(format!(
-        "{} | base64 -d | {}",
-        kubectl_line(view, &get),
-        kubectl_line(view, install)
+/// Makes all agents use the gossip key in the chart's Secret.
+pub fn use_stored_gossip_key(view: &View) -> Advice {
+    // A stale key can be what keeps a server unready.
+    Advice::command(convene_command(
+        view,
+        "rotate gossip-key --from-secret --force",
     ))
 }
 

@@ -1,7 +1,8 @@
 //! The commands that change the StatefulSet or replace its Pods.
 
-use super::{kubectl, kubectl_line, patch, quoted_json};
+use super::{convene_command, kubectl, kubectl_line, patch, quoted_json};
 use convene_cluster::model::{Server, View, WriteAvailability};
+use convene_pod::Form;
 use convene_report::{Advice, advice, to_private_file};
 use serde_json::{Value, json};
 
@@ -93,6 +94,11 @@ pub fn wipe_server(view: &View, server: &str, condition: &str) -> Advice {
                  which has the data of the other servers too"
             )
         ];
+    }
+    let has_convene = view.objects.agent().form != Form::Plain;
+    if has_convene && view.has_claim_templates && view.accepts_writes() {
+        let replace = convene_command(view, &format!("replace-disk {server} --yes"));
+        return Advice::command(replace).only_if(condition);
     }
     let claims: String = (view.objects.data_volumes().all())
         .filter_map(|volume| Some(format!("pvc/{} ", view.objects.own_claim(volume, server)?)))

@@ -442,7 +442,7 @@ fn pvc_deletion_is_suggested_only_after_ten_minutes_unscheduled() {
         replace_pod(&mut view, 1, created, "ContainerCreating", "");
         make_unschedulable(&mut view, "1 node(s) had volume node affinity conflict");
         assert_eq!(reported_checks(&view), ["PodNotRunning"]);
-        assert_eq!(advises(&view, "pvc/"), is_advised);
+        assert_eq!(advises(&view, "replace-disk consul-server-1"), is_advised);
     }
 }
 
