@@ -106,6 +106,33 @@ tests:
       - expr: count_over_time(ALERTS{alertstate="firing", namespace=~"well|alone|rollout"}[40m])
         eval_time: 40m
         exp_samples: []
+  - interval: 1m
+    input_series:
+      # The PVCs of two running servers are deleted. The third server cannot read its PVC.
+      - {series: 'convene_pvc_terminating{namespace="mistake", pod="0"}', values: 0x4 1x25}
+      - {series: 'convene_pvc_terminating{namespace="mistake", pod="1"}', values: 0x4 1x25}
+      - {series: 'convene_phase{namespace="mistake", pod="0", phase="running"}', values: 1x30}
+      - {series: 'convene_phase{namespace="mistake", pod="1", phase="running"}', values: 1x30}
+      - {series: 'convene_phase{namespace="mistake", pod="2", phase="running"}', values: 1x30}
+      # One server of that cluster is stopping, which does not excuse the others.
+      - {series: 'convene_phase{namespace="mistake", pod="3", phase="stopping"}', values: 1x30}
+      # A planned replacement. One scrape falls between the deletions of the PVC and of the Pod, and
+      # the shutdown takes 15 minutes.
+      - {series: 'convene_pvc_terminating{namespace="planned", pod="0"}', values: 0x4 1x15 stale 0x8}
+      - {series: 'convene_phase{namespace="planned", pod="0", phase="running"}', values: 1x5 stale _x15 1x8}
+      - {series: 'convene_phase{namespace="planned", pod="0", phase="stopping"}', values: _x6 1x14 stale}
+      - {series: 'convene_pvc_terminating{namespace="well", pod="0"}', values: 0x30}
+    promql_expr_test:
+      - expr: count by (namespace, pod) (count_over_time(ALERTS{alertstate="firing", alertname="ConsulPVCDeleted"}[30m]))
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{namespace="mistake", pod="0"}', value: 1}
+          - {labels: '{namespace="mistake", pod="1"}', value: 1}
+      # Another cluster's shutdown does not delay the alert.
+      - expr: count(ALERTS{alertstate="firing", alertname="ConsulPVCDeleted"})
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{}', value: 2}
   # Prometheus finds no server at all.
   - interval: 1m
     input_series: []

@@ -396,6 +396,7 @@ fn metrics() -> String {
     metrics.set_phase("running");
     metrics.set_waiting(Some(Reason::PeerUnknown));
     metrics.set_restart_step_duration("lock", 1.0);
+    metrics.set_pvc_terminating(false);
     metrics.set_ca(Some(CaMetrics {
         expiry_unix_seconds: 1,
         lifetime_seconds: 1,

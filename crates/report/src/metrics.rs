@@ -37,6 +37,7 @@ pub struct Metrics {
     volume_free: Gauge,
     volume_size: Gauge,
     ca: Mutex<Option<CaMetrics>>,
+    pvc_terminating: Mutex<Option<bool>>,
 }
 
 /// The validity of the CA that issued the server's certificate.
@@ -85,6 +86,14 @@ impl Metrics {
         *self.ca.lock().unwrap_or_else(PoisonError::into_inner) = ca;
     }
 
+    /// Records whether the server's PVC is being deleted. Until then, that metric is not exported.
+    pub fn set_pvc_terminating(&self, is_terminating: bool) {
+        *self
+            .pvc_terminating
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = Some(is_terminating);
+    }
+
     /// Renders all metrics in the OpenMetrics text format.
     pub fn text(&self) -> String {
         let mut registry = Registry::with_prefix("convene");
@@ -130,6 +139,17 @@ impl Metrics {
         registry.register("volume_free_bytes", help, self.volume_free.clone());
         let help = "The size of a server's volume, or 0 if it is unknown";
         registry.register("volume_size_bytes", help, self.volume_size.clone());
+        if let Some(is_terminating) = *self
+            .pvc_terminating
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+        {
+            let help = "1 if the server's PVC was deleted, so that its data lasts only until the \
+                        Pod stops. Updated while the server is ready, and absent until convene has \
+                        read the PVC";
+            let gauge = ConstGauge::new(i64::from(is_terminating));
+            registry.register("pvc_terminating", help, gauge);
+        }
         let help = "1 if the server's RPC certificate is known not to lead to its CA file";
         registry.register(
             "certificate_untrusted",

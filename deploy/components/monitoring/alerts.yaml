@@ -56,6 +56,17 @@ spec:
           annotations:
             summary: The volume of {{ $labels.pod }} in {{ $labels.namespace }} has only {{ $value | humanize1024 }}B free.
             runbook: docs/monitoring.md#consulvolumefills
+        - alert: ConsulPVCDeleted
+          # A planned disk replacement deletes the Pod right after its PVC, and the shutdown can
+          # take the whole grace period.
+          expr: |
+            max by (namespace, pod) (convene_pvc_terminating) == 1
+            unless on (namespace, pod) convene_phase{phase="stopping"} == 1
+          for: 2m
+          labels: {severity: critical}
+          annotations:
+            summary: The PVC of {{ $labels.pod }} in {{ $labels.namespace }} was deleted, so its data lasts only until the Pod stops. Run convene replace-disk for one server at a time.
+            runbook: docs/monitoring.md#consulpvcdeleted
         # The next two alerts use only the leader's metrics, because followers report stale values.
         - alert: ConsulQuorumAtRisk
           expr: |

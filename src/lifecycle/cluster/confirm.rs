@@ -14,6 +14,7 @@ use crate::lifecycle::kubernetes::if_allowed;
 use crate::lifecycle::observe::LocalAgent;
 use crate::volume::unix_time;
 use convene_consul::{AgentClient, LogPosition, RaftPeer};
+use convene_report::metrics::METRICS;
 use convene_report::{Reason, error_chain};
 use convene_rules::cluster::committed::{RaftSample, committed_peers};
 use convene_rules::cluster::ledger::ReadyView;
@@ -45,7 +46,7 @@ pub async fn save_cluster(context: &Context) -> Result<(), Error> {
     let agent_client = &context.agent_client().await;
     let _ = disable_cleanup(context, agent_client).await;
     remove_scaled_down_peers(context, agent_client).await;
-    warn_if_pvc_terminating(context).await;
+    report_pvc_deletion(context).await;
     let agent = agent_client.agent_self().await.ok();
     let local = LocalAgent::new(&context.config, &context.consul, state.advertise);
     let last_log = match &agent {
@@ -117,9 +118,10 @@ async fn poll_committed_peers(agent_client: &AgentClient) -> Option<Vec<RaftPeer
     None
 }
 
-/// Warns once if this server's PVC is being deleted. Kubernetes only removes the PVC and its data
-/// once the Pod stops.
-async fn warn_if_pvc_terminating(context: &Context) {
+/// Exports whether this server's PVC is being deleted, and warns once if it is. Kubernetes only
+/// removes the PVC and its data once the Pod stops. A deletion cannot be undone, so the PVC is not
+/// read again after that.
+async fn report_pvc_deletion(context: &Context) {
     static HAS_WARNED: AtomicBool = AtomicBool::new(false);
     if HAS_WARNED.load(Relaxed) {
         return;
@@ -129,7 +131,9 @@ async fn warn_if_pvc_terminating(context: &Context) {
     };
     let pvc = context.kube.get::<PersistentVolumeClaim>(&claim.name).await;
     let Ok(Some(pvc)) = pvc else { return };
-    if pvc.metadata.deletion_timestamp.is_none() || HAS_WARNED.swap(true, Relaxed) {
+    let is_terminating = pvc.metadata.deletion_timestamp.is_some();
+    METRICS.set_pvc_terminating(is_terminating);
+    if !is_terminating || HAS_WARNED.swap(true, Relaxed) {
         return;
     }
     let volume = pvc.spec.and_then(|spec| spec.volume_name);
