@@ -5,8 +5,10 @@ use crate::cli::run::kubernetes::event_type;
 use nix::sys::signal::{Signal, kill};
 use serde_json::{Value, json};
 use std::fs;
+use std::net::SocketAddr;
 use std::time::Duration;
 use support::command::consul_binary;
+use support::http::request;
 use support::kubernetes::Kubernetes;
 use support::local_cluster::{until_ready_again, until_voters};
 use support::server::{descendants, new_ip};
@@ -129,6 +131,34 @@ fn bootstrap_expect_follows_the_replicas_until_a_cluster_forms() {
     start(&mut server, &consul);
     server.until_logged("Ready");
     assert!(has_formed(&kubernetes));
+}
+
+#[test]
+#[ignore = "needs consul"]
+fn deleted_pvc_of_a_running_server_is_exported_as_a_metric() {
+    let consul = consul_binary();
+    let (kubernetes, mut server) = single_server();
+    let probes = SocketAddr::new(server.ip, 8510);
+    server.set("CONVENE_PROBE_PORT", &probes.to_string());
+    let gauge = || {
+        let (_, metrics) = request(probes, "GET", "/metrics", "")?;
+        let mut lines = metrics.lines();
+        let value = lines.find_map(|line| line.strip_prefix("convene_pvc_terminating "));
+        Some(value.map(str::to_owned))
+    };
+    kubernetes.fail("GET", "persistentvolumeclaims", 403);
+    start(&mut server, &consul);
+    server.until_logged("Ready");
+    assert_eq!(server.until("the metrics", gauge), None);
+
+    kubernetes.clear_failures();
+    assert_eq!(server.until("the gauge", || gauge()?), "0");
+    kubernetes.apply(
+        "persistentvolumeclaims/data-consul-server-0",
+        json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}),
+    );
+    server.until_logged("ClaimTerminating");
+    assert_eq!(server.until("the gauge", || gauge()?), "1");
 }
 
 /// A new Role takes a few seconds to become effective. Without an owner, the marker would never be
