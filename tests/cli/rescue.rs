@@ -5,6 +5,7 @@ mod acls;
 mod disconnect;
 mod external;
 mod own_stateful_set;
+mod released_volume;
 mod resume;
 mod snapshot;
 

@@ -81,6 +81,8 @@ fn helm_installs_secure_servers_and_refuses_what_would_break_them() {
     assert!(ui.ends_with("port-forward service/consul 8501"), "{ui}");
     let voters = servers.wait_for_cluster(3);
     helm(&servers, &["test", "first"]).unwrap();
+    // On kind, `doctor` would report that the backups are deleted with their PVC.
+    servers.set_reclaim_policy("consul-backup", "Retain");
     for token in ["", &expected] {
         servers.assert_no_findings(token);
     }

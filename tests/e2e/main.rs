@@ -28,6 +28,7 @@ mod operations;
 mod recovery;
 mod rescue;
 mod restarts;
+mod retained_volumes;
 mod snapshot;
 mod statefulset;
 mod strict;

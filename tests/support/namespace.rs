@@ -26,7 +26,7 @@ use serde_json::{Value, json};
 use std::fs;
 use std::net::IpAddr;
 use std::process::Command;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::runtime::Runtime;
 
@@ -412,10 +412,15 @@ pub fn consul_upgrade() -> (String, String) {
     (images.next().unwrap_or(new).to_owned(), new.to_owned())
 }
 
+/// Keeps the other tests of this process from wiping `Released` volumes, until the guard is dropped.
+pub fn pause_volume_recycling() -> MutexGuard<'static, ()> {
+    static LOCK: Mutex<()> = Mutex::new(());
+    LOCK.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 /// Wipes the PersistentVolumes of deleted PVCs and makes them available again.
 pub fn recycle_volumes() {
-    static LOCK: Mutex<()> = Mutex::new(());
-    let _guard = LOCK.lock();
+    let _paused = pause_volume_recycling();
     // `CLUSTER` is the path of the program that manages the test cluster (see `tests/e2e/images`).
     // The command can fail if another process runs it concurrently, so errors are ignored.
     let _ = run(Command::new(variable("CLUSTER")).arg("volumes"));

@@ -10,6 +10,7 @@ mod kubernetes;
 pub mod pod;
 pub mod redact;
 mod stateful_set;
+mod volumes;
 
 use crate::kubectl::{Kubectl, connect, supports_interactive};
 use crate::model::objects::Objects;
@@ -181,6 +182,7 @@ impl Collector {
         self.repeat_test_write(&mut view).await;
         self.mark_stalled_servers(&mut view).await;
         self.read_diagnoses(&mut view).await;
+        self.read_released_volumes(&mut view).await;
         let objects = &mut view.objects;
         (objects.services, objects.budgets, objects.backups) = (
             doctor_objects.services,
@@ -190,7 +192,7 @@ impl Collector {
         objects.ingresses = doctor_objects.ingresses;
         objects.roles = doctor_objects.roles;
         objects.has_foreign_lock = doctor_objects.has_foreign_lock;
-        objects.prunable_volume = kubernetes::read_prunable_volume(&kube, objects).await;
+        objects.backup_volumes = volumes::read_backup_volumes(&kube, objects).await;
         (objects.nodes, objects.all_pods) = (doctor_objects.nodes, doctor_objects.all_pods);
         clients::probe_clients(&kube, objects).await;
         Ok(view)
@@ -206,6 +208,13 @@ impl Collector {
             view.external_servers = external::inspect(&self.inspector, &view).await?;
         }
         Ok(view)
+    }
+
+    /// Adds what [`View::released_volumes`] needs. `rescue` does that only for its first view,
+    /// because it can take seconds in a large Kubernetes cluster.
+    pub async fn read_released_volumes(&self, view: &mut View) {
+        let _status = waiting_for_kubernetes();
+        volumes::read_released(&self.inspector.kube, view).await;
     }
 
     /// Repeats the test write on the leader if it was neither committed nor denied on any server.

@@ -3,6 +3,7 @@
 //!
 //! - `raft.rs`: the leader and the voters
 //! - `loss.rs`: whether a server's data is lost
+//! - `released.rs`: which retained volumes hold data that the cluster needs
 //! - `external.rs`: whether a voter outside the StatefulSet still works
 //! - `slow.rs`: whether a Pod is slow to start rather than stuck
 //! - `split.rs`: whether the servers belong to more than one cluster
@@ -16,6 +17,7 @@ mod mounts;
 pub mod objects;
 pub mod other_pods;
 mod raft;
+pub mod released;
 mod server;
 pub mod slow;
 pub mod split;

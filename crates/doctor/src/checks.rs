@@ -32,6 +32,7 @@ mod name_collision;
 mod namesake_service;
 mod pods;
 mod readiness;
+mod released_volumes;
 mod role_coverage;
 mod secrets;
 mod server_port;

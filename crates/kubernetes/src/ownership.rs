@@ -3,13 +3,13 @@
 //!
 //! The objects are recognized by their content, because stored ones may have no label.
 //!
-//! Also reads which PVCs the marker has released, which `rescue` needs without the servers' rules.
+//! Also reads what the marker records about PVCs, which the tools need without the servers' rules.
 
 use crate::stateful_set::Ordinal;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::ResourceExt;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The cluster marker's current format.
 pub const MARKER_FORMAT: &str = "3";
@@ -133,6 +133,32 @@ pub fn released_claims(marker: &ConfigMap) -> BTreeSet<String> {
         .collect()
 }
 
+/// Returns the UIDs of the PVCs on which the marker last saw a server's log, each with that server.
+///
+/// An entry is `POD=CLUSTER_ID/NODE_ID/PVC_UID/…`, and lasts until the server's next start. It is
+/// skipped if its data is stale: it has another cluster ID, as after a recovery, or the server has
+/// been removed or replaced.
+pub fn log_claims(marker: &ConfigMap) -> BTreeMap<String, String> {
+    let words = |key: &str| {
+        let text = marker.data.as_ref().and_then(|data| data.get(key));
+        text.map_or("", String::as_str).split_whitespace()
+    };
+    let node_ids: BTreeMap<_, _> = words(marker_key::NODE_IDS)
+        .filter_map(|entry| entry.split_once('='))
+        .collect();
+    words(marker_key::LOGS)
+        .filter_map(|entry| {
+            let (server, log) = entry.split_once('=')?;
+            let [cluster_id, node_id, uid, ..] = Vec::from_iter(log.split('/'))[..] else {
+                return None;
+            };
+            let is_current = words(marker_key::ID).any(|id| id == cluster_id)
+                && node_ids.get(server).is_none_or(|id| *id == node_id);
+            is_current.then(|| (uid.to_owned(), server.to_owned()))
+        })
+        .collect()
+}
+
 /// Whether a Lease with the name of the restart lock of `stateful_set` is that lock. convene sets
 /// only the holder, which is one of the StatefulSet's Pods, and the number of transitions. A Lease
 /// for leader election also has a duration and timestamps.
@@ -185,6 +211,28 @@ mod tests {
         ] {
             let config_map = from_str(&object.to_string()).unwrap();
             assert_eq!(MarkerOwnership::of(&config_map), expected, "{object}");
+        }
+    }
+
+    #[test]
+    fn only_logs_with_current_data_name_a_pvc() {
+        for (ids, node_ids, logs, is_named) in [
+            ("a", "s-1=n", "s-1=a/n/uid/2/50/0", true),
+            ("b a", "s-0=m s-1=n", "junk s-1=a/n/uid/2/50/0", true),
+            ("a", "", "s-1=a/n/uid/2/50/0", true),
+            // A recovery has replaced the cluster ID.
+            ("b", "s-1=n", "s-1=a/n/uid/2/50/0", false),
+            ("", "s-1=n", "s-1=a/n/uid/2/50/0", false),
+            // The server was scaled down, or has started on a new disk.
+            ("a", "s-1=removed", "s-1=a/n/uid/2/50/0", false),
+            ("a", "s-1=new", "s-1=a/n/uid/2/50/0", false),
+            ("a", "s-1=n", "s-1=a/n", false),
+            ("a", "s-1=n", "", false),
+        ] {
+            let data = json!({"id": ids, "node_ids": node_ids, "convene.dev_logs": logs});
+            let marker = from_value(json!({ "data": data })).unwrap();
+            let expected = is_named.then(|| ("uid".to_owned(), "s-1".to_owned()));
+            assert_eq!(log_claims(&marker), BTreeMap::from_iter(expected), "{data}");
         }
     }
 

@@ -50,7 +50,8 @@ pub async fn rescue(mut collector: Collector, request: &RescueRequest) -> Result
         print(fitted(&refusal));
         return Ok(Code::NeedsOperator);
     }
-    let (started, view) = (Instant::now(), collector.collect_for_rescue().await?);
+    let (started, mut view) = (Instant::now(), collector.collect_for_rescue().await?);
+    collector.read_released_volumes(&mut view).await;
     let history = begin(&view, request);
     let decision = next(&view, request, &history);
     let is_healthy = decision == RescueDecision::Healthy;
@@ -134,6 +135,9 @@ impl Rescue<'_> {
             Ok(steps) => {
                 for (number, step) in (1..).zip(&steps) {
                     self.show_step(number, step);
+                }
+                if let Some(warning) = text::released_volumes(&self.view) {
+                    print(warning);
                 }
                 print(text::confirmation(&steps, &self.history));
                 return Code::Negative;

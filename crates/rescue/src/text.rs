@@ -10,7 +10,7 @@ use convene_cluster::kubectl::quoted;
 use convene_cluster::model::{PodState, View, names};
 use convene_cluster::status;
 use convene_cluster::transfer::RESTORE_HINT;
-use convene_doctor::checks::{Check, Finding, Problem, causes};
+use convene_doctor::checks::{Check, Finding, Problem, causes, examine};
 use convene_doctor::show;
 use convene_report::terminal::{columns, fitted, wrapped};
 use std::path::Path;
@@ -29,7 +29,22 @@ const COMMENT_PREFIX: &str = "   # ";
 pub fn before_plan(view: &View, may_finish: bool) -> String {
     let mut causes = causes(view);
     causes.retain(|(check, _)| !(may_finish && check.problem == Problem::OutOfMemory));
+    // A retained volume is not among the causes, because those can stop a rescue.
+    let findings = examine(view).findings.into_iter();
+    causes.extend(findings.filter(|(check, _)| check.problem == Problem::VolumeReleased));
     with_causes(&status::summary_with_header(view), &causes, view)
+}
+
+/// Repeats the retained volumes below a plan, which is usually longer than a screen.
+pub fn released_volumes(view: &View) -> Option<String> {
+    let names = Vec::from_iter(view.released_volumes().iter().map(|volume| volume.name));
+    (!names.is_empty()).then(|| {
+        fitted(&format!(
+            "\nWarning: this plan does not use the data on these retained volumes: {}.\nTo keep \
+             their writes, follow docs/runbook.md#get-a-retained-volume-back instead.",
+            names.join(", ")
+        ))
+    })
 }
 
 /// Returns what an unfinished earlier run means for `--lost` and `--restore`.

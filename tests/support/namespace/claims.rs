@@ -14,6 +14,17 @@ impl TestNamespace {
         self.kubectl(&format!("get pod {pod} -o jsonpath={{.spec.nodeName}}"))
     }
 
+    /// Returns the name of a PVC's PersistentVolume.
+    pub fn volume_of(&self, claim: &str) -> String {
+        self.kubectl(&format!("get pvc {claim} -o jsonpath={{.spec.volumeName}}"))
+    }
+
+    /// Sets the reclaim policy of a bound PVC's volume, whose default depends on the test cluster.
+    pub fn set_reclaim_policy(&self, claim: &str, policy: &str) {
+        let change = json!({"spec": {"persistentVolumeReclaimPolicy": policy}});
+        self.kubectl(&format!("patch pv {} -p {change}", self.volume_of(claim)));
+    }
+
     /// Creates a server's PVC on `node`, and runs `command` as in [`Self::run_on_pvc`].
     pub fn create_pvc(&self, ordinal: usize, node: &str, command: &str) {
         let claim = json!({

@@ -8,7 +8,9 @@ use super::redact::{read_log, redact_kubelet_message};
 use crate::model::objects::{Objects, find_named, storage_class};
 use crate::model::other_pods::keep_if_relevant;
 use crate::model::{Claim, Known, RescueRecord, Rollout, Server, Storage, View};
-use convene_kubernetes::ownership::{MarkerOwnership, is_restart_lock, released_claims};
+use convene_kubernetes::ownership::{
+    MarkerOwnership, is_restart_lock, log_claims, released_claims,
+};
 use convene_kubernetes::pod::{has_terminated, is_terminating};
 use convene_kubernetes::stateful_set::{lock_name, marker_name, ordinals};
 use convene_kubernetes::{Error, Kube};
@@ -28,10 +30,6 @@ const BACKUP_SELECTOR: &str = "app.kubernetes.io/name=consul,app.kubernetes.io/c
 /// The label selector and the container name of the Pod from deploy/components/secure.
 const SECURE_SELECTOR: &str = "app.kubernetes.io/component=secure";
 const SECURE_CONTAINER: &str = "secure";
-/// The label that marks the backup PVC as one that should not be deleted.
-const KEEP_LABEL: &str = "convene.dev/keep";
-/// The label by which `kubectl apply --prune --applyset` tracks its objects.
-const APPLY_SET_LABEL: &str = "applyset.kubernetes.io/part-of";
 /// The provisioner of a StorageClass with statically provisioned volumes.
 const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 
@@ -119,6 +117,7 @@ pub async fn read(kube: &Kube, mut view: View) -> Result<View, Error> {
     }
     if let Ok(Some(marker)) = &marker {
         objects.released_claims = released_claims(marker);
+        objects.log_claims = log_claims(marker);
     }
     let ownership = marker
         .ok()
@@ -384,15 +383,6 @@ fn trimmed(mut node: Node) -> Node {
     node.status = None;
     node.metadata.managed_fields = None;
     node
-}
-
-/// Returns the volume of a PVC that should be kept, but that `kubectl apply --prune` could delete.
-pub async fn read_prunable_volume(kube: &Kube, objects: &Objects) -> Option<PersistentVolume> {
-    let claim = objects.claims.items_or_empty().iter().find(|claim| {
-        claim.labels().contains_key(KEEP_LABEL) && claim.labels().contains_key(APPLY_SET_LABEL)
-    })?;
-    let name = claim.spec.as_ref()?.volume_name.as_ref()?;
-    kube.get_cluster_scoped(name).await.ok()
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// The servers' StatefulSet, and the related objects that checks and commands need.
@@ -57,6 +57,11 @@ pub struct Objects {
     pub marker_ownership: Option<MarkerOwnership>,
     /// The UIDs of the PVCs whose servers have left the cluster, according to the cluster marker.
     pub released_claims: BTreeSet<String>,
+    /// The server whose latest log the cluster marker places on a PVC, by the UID of that PVC.
+    pub log_claims: BTreeMap<String, String>,
+    /// The PersistentVolumes of all namespaces that have outlived their PVCs. Empty unless the
+    /// cluster may need one, and they can be listed.
+    pub retained_volumes: Vec<PersistentVolume>,
     // Only `doctor` collects the fields below.
     /// Whether another program's Lease is known to have the name of the restart lock.
     pub has_foreign_lock: bool,
@@ -73,8 +78,8 @@ pub struct Objects {
     pub client_probe_error: Option<String>,
     /// The CronJobs that back up the cluster.
     pub backups: Known<Vec<CronJob>>,
-    /// The backup volume, if `kubectl apply --prune` manages its PVC.
-    pub prunable_volume: Option<PersistentVolume>,
+    /// The volumes that hold backups, as far as they can be read.
+    pub backup_volumes: Vec<PersistentVolume>,
 }
 
 impl Objects {

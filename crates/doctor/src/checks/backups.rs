@@ -3,6 +3,8 @@
 use super::check::Finding;
 use super::commands;
 use convene_cluster::model::View;
+use convene_report::Advice;
+use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::jiff::SignedDuration;
 use kube::ResourceExt;
 use serde_json::json;
@@ -43,14 +45,31 @@ pub fn backup_overdue(view: &View) -> Option<Finding> {
         })
 }
 
-/// Finds a backup volume that `kubectl apply --prune` could delete along with its PVC. No
-/// annotation exempts a PVC from pruning, so the fix changes the volume's reclaim policy.
+/// Finds the backup volumes that Kubernetes deletes along with their PVCs. No annotation protects a
+/// PVC from `kubectl apply --prune` or from the deletion of its namespace, so the fix changes the
+/// reclaim policy.
 pub fn backups_prunable(view: &View) -> Option<Finding> {
-    let volume = view.objects.prunable_volume.as_ref()?;
-    let policy = &volume.spec.as_ref()?.persistent_volume_reclaim_policy;
-    let name = volume.name_any();
-    let fix = commands::retain_volume(view, &name);
-    (policy.as_deref() == Some("Delete")).then(|| Finding::new(format!("pv/{name}"), "", fix))
+    let names: Vec<_> = view
+        .objects
+        .backup_volumes
+        .iter()
+        .filter(|volume| reclaim_policy(volume) == Some("Delete"))
+        .map(ResourceExt::name_any)
+        .collect();
+    if names.is_empty() {
+        return None;
+    }
+    let mut fix = Advice::default();
+    for name in &names {
+        fix.merge(commands::retain_volume(view, name));
+    }
+    let objects = Vec::from_iter(names.iter().map(|name| format!("pv/{name}")));
+    Some(Finding::new(objects.join(" "), "", fix))
+}
+
+fn reclaim_policy(volume: &PersistentVolume) -> Option<&str> {
+    let spec = volume.spec.as_ref()?;
+    spec.persistent_volume_reclaim_policy.as_deref()
 }
 
 #[cfg(test)]
@@ -97,12 +116,23 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn prunable_backups_need_retain_policy() {
-        for (policy, expected) in [("Delete", &["ClaimsDeleted"][..]), ("Retain", &[])] {
+    fn every_backup_volume_needs_the_retain_policy() {
+        for (policies, expected) in [
+            (["Delete", "Delete"], &["pv/a pv/b"][..]),
+            (["Retain", "Delete"], &["pv/b"]),
+            (["Retain", "Retain"], &[]),
+        ] {
             let mut view = example_cluster(3);
-            let volume = json!({"spec": {"persistentVolumeReclaimPolicy": policy}});
-            view.objects.prunable_volume = Some(typed(volume));
-            assert_eq!(reported_checks(&view), expected);
+            for (name, policy) in ["a", "b"].into_iter().zip(policies) {
+                let spec = json!({"persistentVolumeReclaimPolicy": policy});
+                let volume = json!({"metadata": {"name": name}, "spec": spec});
+                view.objects.backup_volumes.push(typed(volume));
+            }
+            let objects = findings(&view).into_iter().map(|(check, finding)| {
+                assert_eq!(check.reason, "ClaimsDeleted");
+                finding.object
+            });
+            assert_eq!(Vec::from_iter(objects), expected);
         }
     }
 }

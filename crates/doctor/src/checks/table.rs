@@ -4,8 +4,8 @@ use super::check::{Check, CheckInput, CheckOutcome, Finding, OutageRelevance, Se
 use super::{
     Problem, agents, applications, auto_repair, backups, catalog, certificates, clients, crashes,
     disks, exposure, foreign, hidden_servers, host_path, identity, liveness, logs, manifests, mesh,
-    name_collision, namesake_service, pods, readiness, role_coverage, secrets, server_port,
-    services, setup, tokens, wiring, wrong_answers, zones,
+    name_collision, namesake_service, pods, readiness, released_volumes, role_coverage, secrets,
+    server_port, services, setup, tokens, wiring, wrong_answers, zones,
 };
 use convene_cluster::model::slow::SETTLE_TIME;
 use convene_cluster::model::{View, WriteAvailability};
@@ -114,6 +114,9 @@ checks! {
         "Discovery returns fewer servers than a new cluster needs.";
     ExpectUnknown Error Related [Logs, ContainerFiles] wiring::expect_unknown,
         "No server has `--expect` or `bootstrap_expect`, so no cluster forms.";
+    VolumeReleased Error Related [Agents, Marker] released_volumes::volume_released,
+        "Consul has no leader, and a retained volume still has the latest data of a server whose \
+         PVC was deleted.";
     QuorumLost Error Outage [Agents] agents::quorum_lost,
         "Too few voters are reachable to elect a leader.",
         explained_by [VolumeOfAnotherServer];
@@ -301,8 +304,8 @@ checks! {
     ClaimsDeleted Warning NotUrgent [] manifests::claims_deleted,
         "Kubernetes deletes the PVCs when the StatefulSet is scaled down or deleted.";
     ClaimsDeleted Warning NotUrgent [Claims] backups::backups_prunable,
-        "`kubectl apply --prune` will delete the backups if their PVC is removed from the \
-         manifests.";
+        "The backup volume has the reclaim policy `Delete`, so the backups are lost with their PVC \
+         or its namespace, as after `kubectl apply --prune`.";
     ClaimTerminating Warning Related [Claims] pods::claim_terminating,
         "The PVC of a running server has been deleted. The server loses its data when its Pod \
          stops.";

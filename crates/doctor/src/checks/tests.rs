@@ -200,7 +200,7 @@ fn each_fault_triggers_only_its_check_and_every_check_has_a_case() {
     let mut covered_checks: BTreeSet<_> = CASES.concat().iter().map(|case| case.0).collect();
     // These always come with another finding, so they cannot be a `CheckCase`, which allows only
     // one. They have their own tests.
-    covered_checks.extend(["ServerPortClosed", "UpdatesPaused"]);
+    covered_checks.extend(["ServerPortClosed", "UpdatesPaused", "VolumeReleased"]);
     covered_checks.extend(wiring::tests::DIAGNOSED_IN_POD);
     assert_eq!(
         covered_checks,

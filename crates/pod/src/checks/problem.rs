@@ -96,6 +96,7 @@ pub enum Problem {
     VariableIgnored,
     VolumeOfAnotherCluster,
     VolumeOfAnotherServer,
+    VolumeReleased,
     VolumesEmpty,
     VolumesOnOneNode,
     VoterMissing,

@@ -3,6 +3,7 @@
 use super::faulty_views;
 use crate::checks::fixtures::*;
 use crate::checks::hidden_servers::tests::hidden_servers;
+use crate::checks::released_volumes::tests::with_released_volume;
 use crate::checks::secrets::tests::cluster_with_keyrings;
 use crate::checks::server_port::tests::log_failed_vote_request;
 use crate::checks::wiring::tests::{DIAGNOSED_IN_POD, never_bootstrapped};
@@ -52,7 +53,7 @@ const INPUTS: [(&str, ViewMutation); 15] = [
     }),
     ("Roles", |view| view.objects.roles = Known::default()),
     ("Claims", |view| {
-        (view.objects.claims, view.objects.prunable_volume) = Default::default();
+        (view.objects.claims, view.objects.backup_volumes) = Default::default();
         for server in &mut view.servers {
             server.storage = Storage::Unknown;
         }
@@ -68,7 +69,8 @@ const INPUTS: [(&str, ViewMutation); 15] = [
     ("AllPods", |view| view.objects.all_pods = Known::default()),
     ("CronJobs", |view| view.objects.backups = Known::default()),
     ("Marker", |view| {
-        (view.has_marker, view.objects.marker_ownership) = (None, None)
+        (view.has_marker, view.objects.marker_ownership) = (None, None);
+        view.objects.log_claims.clear();
     }),
 ];
 
@@ -97,12 +99,13 @@ pub(super) fn further_faults() -> Vec<View> {
     views.push(moved);
     views.extend([
         hidden_servers(),
+        with_released_volume(),
         changed(example_cluster(3), |view| {
             log_failed_vote_request(view, "10.244.0.2")
         }),
         changed(example_cluster(3), |view| {
             let spec = json!({"persistentVolumeReclaimPolicy": "Delete"});
-            view.objects.prunable_volume = typed(json!({ "spec": spec }));
+            view.objects.backup_volumes = vec![typed(json!({ "spec": spec }))];
             let spec = json!({
                 "type": "LoadBalancer", "loadBalancerSourceRanges": ["10.0.0.0/8"],
                 "ports": [{"port": 8500}],
