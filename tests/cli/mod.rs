@@ -23,6 +23,7 @@ mod recover;
 mod rejoin;
 mod removals;
 pub mod rescue;
+mod rotate;
 pub mod run;
 pub mod secrets;
 pub mod settings;

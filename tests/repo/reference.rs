@@ -99,7 +99,11 @@ fn argument(argument: &Arg) -> Vec<String> {
 
 /// Renders the arguments of a command, or an empty string if it has none of its own. `described`
 /// maps each row so far to the first command that has it, so a repeated argument becomes a link.
-fn arguments(command: &Command, described: &mut BTreeMap<Vec<String>, String>) -> String {
+fn arguments(
+    command: &Command,
+    title: &str,
+    described: &mut BTreeMap<Vec<String>, String>,
+) -> String {
     let is_inherited =
         |argument: &&Arg| argument.is_global_set() && command.get_name() != "convene";
     let shown = command.get_arguments().filter(|argument| {
@@ -113,9 +117,9 @@ fn arguments(command: &Command, described: &mut BTreeMap<Vec<String>, String>) -
                 Some(long) => format!("--{long}"),
                 None => shown.to_string(),
             };
-            links.push(format!("[`{name}`](#convene-{first})"));
+            links.push(format!("[`{name}`](#{first})"));
         } else {
-            described.insert(row.clone(), command.get_name().to_owned());
+            described.insert(row.clone(), title.replace(' ', "-"));
             rows.push(row);
         }
     }
@@ -137,7 +141,7 @@ fn commands() -> String {
     let mut described = BTreeMap::new();
     let mut text = format!(
         "This page lists convene's commands and their flags. You can also set a flag through its environment variable, if it has one. An empty environment variable is treated as unset.\n\nThese flags apply to all commands:\n{}",
-        arguments(&cli, &mut described)
+        arguments(&cli, "convene", &mut described)
     );
     write!(
         text,
@@ -150,16 +154,35 @@ fn commands() -> String {
         let example = example(name).unwrap();
         write!(text, "\n## convene {name}\n\n{}\n\n", about(command)).unwrap();
         write!(text, "```sh example\n{example}\n```\n").unwrap();
-        text += &arguments(command, &mut described);
+        text += &arguments(command, &format!("convene {name}"), &mut described);
+        text += &exit_codes(command, &format!("convene {name}"), &mut described);
         for nested in subcommands(command) {
             let title = format!("convene {name} {}", nested.get_name());
             write!(text, "\n### {title}\n\n{}\n", about(nested)).unwrap();
-            text += &arguments(nested, &mut described);
-            let exit_codes = nested.get_after_long_help().unwrap();
-            write!(text, "\n```text\n{exit_codes}\n```\n").unwrap();
+            text += &arguments(nested, &title, &mut described);
+            text += &exit_codes(nested, &title, &mut described);
         }
     }
     text
+}
+
+/// Renders a command's own list of exit codes, or a link if an earlier command has the same.
+fn exit_codes(
+    command: &Command,
+    title: &str,
+    described: &mut BTreeMap<Vec<String>, String>,
+) -> String {
+    let Some(codes) = command.get_after_long_help() else {
+        return String::new();
+    };
+    let anchor = title.replace(' ', "-");
+    match described
+        .entry(vec![codes.to_string()])
+        .or_insert(anchor.clone())
+    {
+        first if *first == anchor => format!("\n```text\n{codes}\n```\n"),
+        first => format!("\nIt has [the same exit codes](#{first}).\n"),
+    }
 }
 
 fn subcommands(command: &Command) -> impl Iterator<Item = &Command> {

@@ -316,6 +316,10 @@ impl MockObjects {
             {
                 error_status(422, "Invalid")
             }
+            ("DELETE", Some(object)) => {
+                self.delete(key);
+                (200, object)
+            }
             ("PUT", Some(_)) => {
                 self.objects.remove(key);
                 (200, self.change(key, &body))

@@ -321,8 +321,7 @@ reasons! {
     /// CA](../security.md#a-new-certificate-authority).
     AuthorityEnds => Success,
     /// The management token was replaced, but the running servers still have the old one in memory.
-    /// To do: Restart the servers, then [delete the old
-    /// token](../security.md#a-lost-or-stolen-management-token).
+    /// To do: Finish [the rotation](../security.md#rotate-the-management-token).
     ManagementTokenReplaced => Success,
     /// Consul is older than 1.17, so its agents have no token for DNS queries. To do: If you use
     /// Consul's DNS, [allow anonymous

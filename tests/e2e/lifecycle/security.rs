@@ -23,7 +23,8 @@ fn data_survives_enabling_security_and_reconfiguration() {
     life.step("a lost disk", Disruption::BriefPause, |life| {
         let lost = [("LOST", "consul-server-1")];
         let heading = "A disk or node is permanently lost";
-        life.servers.run_block("runbook.md", heading, "replace-disk", &lost);
+        life.servers
+            .run_block("runbook.md", heading, "replace-disk", &lost);
     });
     life.step(
         "uninstall, and install again",

@@ -194,7 +194,9 @@ fn restore_some_keys(life: &Lifecycle) {
     let servers = &life.servers;
     servers.request_any(Method::DELETE, "/v1/kv/app/last", "");
     let backup = backups::latest(servers);
-    servers.sh(&format!("convene backup restore {backup} --keys=app/ --yes"));
+    servers.sh(&format!(
+        "convene backup restore {backup} --keys=app/ --yes"
+    ));
     assert_eq!(keys(life, "app/"), ["app/last", "app/late"]);
 }
 

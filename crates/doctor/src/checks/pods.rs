@@ -162,12 +162,10 @@ pub fn claim_terminating(view: &View) -> Option<Finding> {
         let mut fix = commands::retain_volume(view, volume);
         // Deleting the Pods would complete the deletion of a PVC that they share.
         if view.servers.len() > 2 && !view.objects.shares_claim(&server.name) {
-            fix.merge(commands::delete(
-                view,
-                &format!("pod {}", server.name),
-                "then, while all other servers are healthy: this server gets a new volume and \
-                 replicates its data from them",
-            ));
+            let condition = "then, while all other servers are healthy: this server gets a new \
+                             volume and replicates its data from them";
+            let delete = || commands::delete(view, &format!("pod {}", server.name), condition);
+            fix.merge(commands::replace_disk(view, &server.name, condition).unwrap_or_else(delete));
         }
         Some((claim.name_any(), fix))
     })

@@ -251,7 +251,7 @@ pub(super) mod tests {
                     .1
                     .fix
                     .to_string()
-                    .contains("keyring -install")
+                    .contains("rotate gossip-key --from-secret")
             );
         }
     }

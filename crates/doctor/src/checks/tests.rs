@@ -524,9 +524,9 @@ fn no_fix_deletes_a_pvc_that_the_servers_share() {
 
     let mut view = example_cluster(3);
     add_claim(&mut view, json!({"deletionTimestamp": JUST_NOW}));
-    assert!(advises(&view, "delete pod"));
+    assert!(advises(&view, "replace-disk"));
     share(&mut view);
-    assert!(!advises(&view, "delete pod"));
+    assert!(!advises(&view, "replace-disk") && !advises(&view, "delete pod"));
 }
 
 /// Returns a healthy cluster as HashiCorp's chart creates it.

@@ -281,9 +281,9 @@ async fn issue_certificate(
         );
         return Err(Failure::new(Reason::SecretUnusable, message));
     }
-    if next.is_some() {
+    if let Some(next) = &next {
         objects
-            .update_secret(CA_SECRET, &certificates.authority, &secret_data(&new))
+            .update_secret(CA_SECRET, &certificates.authority, &next.data)
             .await?;
     }
     objects

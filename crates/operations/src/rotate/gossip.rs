@@ -75,10 +75,10 @@ pub async fn retire(rotation: &mut Rotation) -> Result<Code, Failure> {
     keyring.installed.remove(&key.0);
     let missed = missed_agents(rotation).await?;
     if !keyring.installed.is_empty() {
-        say(format!(
-            "Plan: remove {} old gossip keys from all running agents, also in other datacenters.",
-            keyring.installed.len()
-        ));
+        say(
+            "Plan: remove every gossip key but the one in the Secret from all running agents, also \
+             in other datacenters.",
+        );
         if rotation.consent == Consent::Missing {
             print_any(&missed);
             return Ok(ask_for_consent());

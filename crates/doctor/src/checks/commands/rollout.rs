@@ -83,6 +83,14 @@ pub fn delete_pod(view: &View, server: &str) -> Advice {
     }
 }
 
+/// Returns `convene replace-disk`, unless the servers lack convene, a leader or PVC templates.
+pub fn replace_disk(view: &View, server: &str, condition: &str) -> Option<Advice> {
+    let has_convene = view.objects.agent().form != Form::Plain;
+    let command = convene_command(view, &format!("replace-disk {server} --yes"));
+    (has_convene && view.has_claim_templates && view.accepts_writes())
+        .then(|| Advice::command(command).only_if(condition))
+}
+
 /// Returns the command that deletes a server's data PVCs and Pod, so that it rejoins with an empty
 /// disk. It never deletes a PVC that the servers share.
 pub fn wipe_server(view: &View, server: &str, condition: &str) -> Advice {
@@ -95,10 +103,8 @@ pub fn wipe_server(view: &View, server: &str, condition: &str) -> Advice {
             )
         ];
     }
-    let has_convene = view.objects.agent().form != Form::Plain;
-    if has_convene && view.has_claim_templates && view.accepts_writes() {
-        let replace = convene_command(view, &format!("replace-disk {server} --yes"));
-        return Advice::command(replace).only_if(condition);
+    if let Some(replace) = replace_disk(view, server, condition) {
+        return replace;
     }
     let claims: String = (view.objects.data_volumes().all())
         .filter_map(|volume| Some(format!("pvc/{} ", view.objects.own_claim(volume, server)?)))
