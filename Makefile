@@ -10,7 +10,7 @@ BINARY = $(TARGET)/$(HOST)/release/convene
 # `$(call ON_CLUSTER,FLAG)` passes a flag to that script.
 ON_CLUSTER = variables=$$(tests/e2e/images $(1)); eval "$$variables";
 
-.PHONY: help demo test e2e e2e-core bench-cluster bench-node bench-idle bench-inject bench-backup bench-rescue bench-snapshot chaos mutants reference consul-version lint static clean
+.PHONY: help demo test e2e e2e-core bench-cluster bench-node bench-idle bench-inject bench-backup bench-day-two bench-rescue bench-snapshot chaos mutants reference consul-version lint static clean
 
 help: ## list these targets
 	@sed -n 's/^\([a-z0-9-]*\):.*## /make \1\t/p' $(firstword $(MAKEFILE_LIST)) | expand -t 20
@@ -56,6 +56,9 @@ bench-inject-size: ## measure how the time of `convene inject` grows with its in
 
 bench-backup: ## run only the e2e tests for backup and restore, with 100,000 keys
 	$(ON_CLUSTER) BACKUP_KEYS=100000 $(E2E) lifecycle::upkeep backups::
+
+bench-day-two: ## time `convene backup`, `replace-disk` and `rotate`, beside the shell that does the same
+	$(ON_CLUSTER) $(BENCH) day_two
 
 bench-rescue: ## measure how soon plain Consul accepts writes after losing two disks, with `rescue` and by hand
 	$(ON_CLUSTER) $(BENCH) rescue

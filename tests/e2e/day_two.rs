@@ -5,7 +5,6 @@ mod backup;
 mod disk;
 mod rotate;
 
-use crate::helm::image_values;
 use serde_json::{Value, json};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -13,6 +12,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use support::command::{convene, repository};
 use support::deadline::BoundedOutput;
+use support::kustomize::image_values;
 use support::namespace::TestNamespace;
 use support::whole_state::{Acls, WholeState};
 use support::writer::LIGHT_WRITE_INTERVAL;

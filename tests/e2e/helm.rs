@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::process::Command;
 use support::agent::ids;
 use support::command::run;
-use support::kustomize;
+use support::kustomize::{self, image_values};
 use support::namespace::TestNamespace;
 use support::wait::runtime;
 
@@ -19,23 +19,6 @@ const BACKUPS: &str = "backup.enabled=true,backup.schedule=0 0 29 2 *";
 fn helm(servers: &TestNamespace, arguments: &[&str]) -> Result<String, String> {
     let namespace = ["--namespace", &servers.namespace];
     run(Command::new("helm").args(arguments).args(namespace))
-}
-
-/// Returns the Helm values that select the test cluster's images, and what their Consul needs.
-/// `convene_image` names an environment variable.
-pub fn image_values(convene_image: &str) -> String {
-    let image = |value: &str, variable: &str| {
-        let (repository, tag) = kustomize::image_from_env(variable);
-        format!("{value}.repository={repository},{value}.tag={tag}")
-    };
-    let mut values = vec![
-        image("conveneImage", convene_image),
-        image("image", "CONSUL_IMAGE"),
-    ];
-    if kustomize::closes_idle_connections() {
-        values.push("extraConfig.limits.rpc_handshake_timeout=0s".to_owned());
-    }
-    values.join(",")
 }
 
 /// Installs or upgrades a release with backups enabled and the test cluster's images.

@@ -2,11 +2,11 @@
 //! describes. Each rollout runs both versions side by side. `tests/e2e/images --released` provides
 //! the released version.
 
-use crate::helm::image_values;
 use crate::migration::parallel_manifest;
 use std::cell::Cell;
 use std::path::PathBuf;
 use support::command::{convene, repository, variable};
+use support::kustomize::image_values;
 use support::namespace::{SERVERS, TestNamespace, items};
 use support::whole_state::Acls;
 

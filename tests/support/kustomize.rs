@@ -79,3 +79,20 @@ pub fn write(
     )
     .unwrap();
 }
+
+/// Returns the Helm values that select the test cluster's images, and what their Consul needs.
+/// `convene_image` names an environment variable.
+pub fn image_values(convene_image: &str) -> String {
+    let image = |value: &str, variable: &str| {
+        let (repository, tag) = image_from_env(variable);
+        format!("{value}.repository={repository},{value}.tag={tag}")
+    };
+    let mut values = vec![
+        image("conveneImage", convene_image),
+        image("image", "CONSUL_IMAGE"),
+    ];
+    if closes_idle_connections() {
+        values.push("extraConfig.limits.rpc_handshake_timeout=0s".to_owned());
+    }
+    values.join(",")
+}
