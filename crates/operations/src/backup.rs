@@ -9,7 +9,8 @@ mod template;
 pub use list::list;
 pub use restore::{RestoreRequest, restore};
 
-use crate::operation::{Operation, say};
+use crate::operation::Operation;
+use crate::output::say;
 use convene_report::{Code, Failure};
 use job::Output;
 use template::{BACKUP, TEST_STEP};

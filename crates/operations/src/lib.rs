@@ -5,6 +5,7 @@
 
 pub mod backup;
 mod operation;
+mod output;
 pub mod replace_disk;
 pub mod rotate;
 pub mod snapshot;

@@ -1,13 +1,14 @@
-//! What `backup`, `replace-disk` and `rotate` share: the servers, the timeout and the output.
+//! What `backup`, `replace-disk` and `rotate` share: the servers, the timeout and the waits.
 
+use crate::output::say;
 use convene_cluster::collect::Collector;
 use convene_cluster::invocation::convene_command;
 use convene_cluster::model::View;
 use convene_cluster::signals::InterruptSignals;
 use convene_cluster::status;
 use convene_kubernetes::{self as kubernetes, Kube};
-use convene_report::terminal::{self, fitted, print};
-use convene_report::{Advice, Code, Failure, Layout, Reason};
+use convene_report::terminal::print;
+use convene_report::{Code, Failure, Reason};
 use std::fmt::Display;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
@@ -112,20 +113,4 @@ pub async fn until_interrupted(
              again to continue",
         )),
     }
-}
-
-/// Prints a sentence.
-pub(crate) fn say(text: impl Display) {
-    print(fitted(&text.to_string()));
-}
-
-pub(crate) fn print_next_steps(steps: &Advice) {
-    let steps = steps.render(Layout::Script("  "), terminal::terminal_columns());
-    print(format!("\nNext steps:\n{steps}"));
-}
-
-/// Ends a command that has printed its plan and lacks `--yes`.
-pub(crate) fn ask_for_consent() -> Code {
-    say("\nNothing was changed. To go ahead, add --yes.");
-    Code::Negative
 }

@@ -4,7 +4,8 @@
 mod disk;
 mod refusal;
 
-use crate::operation::{Consent, Operation, ask_for_consent, print_next_steps, say};
+use crate::operation::{Consent, Operation};
+use crate::output::{ask_for_consent, print_next_steps, say};
 use convene_cluster::model::{Server, View};
 use convene_cluster::status;
 use convene_kubernetes::pod::mounts_pvc;

@@ -2,7 +2,8 @@
 
 use super::state::{JobState, step_state};
 use super::template::{has_same_purpose, steps};
-use crate::operation::{Operation, say};
+use crate::operation::Operation;
+use crate::output::say;
 use convene_cluster::collect::redact::redact_output;
 use convene_kubernetes::{Error, Kube};
 use convene_report::{Failure, Reason};
@@ -169,8 +170,15 @@ fn failed(job: &str, problem: &str) -> Failure {
 
 /// Returns the Job's newest Pod. Its selector excludes the Pods of earlier Jobs of the same name.
 async fn pod_of(kube: &Kube, job: &Job) -> Result<Option<Pod>, Error> {
-    let selector = format!("controller-uid={}", job.uid().unwrap_or_default());
-    let pods = kube.list::<Pod>(&selector, "").await?;
+    let Some(labels) = job
+        .spec
+        .as_ref()
+        .and_then(|it| it.selector.as_ref()?.match_labels.as_ref())
+    else {
+        return Ok(None);
+    };
+    let selector = Vec::from_iter(labels.iter().map(|(key, value)| format!("{key}={value}")));
+    let pods = kube.list::<Pod>(&selector.join(","), "").await?;
     Ok(pods
         .into_iter()
         .max_by_key(|pod| pod.creation_timestamp().map(|time| time.0)))

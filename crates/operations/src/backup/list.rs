@@ -2,10 +2,11 @@
 
 use super::job::{self, Output};
 use super::template::{self, FETCH_STEP, PREVIEW, steps};
-use crate::operation::{Operation, say};
+use crate::operation::Operation;
+use crate::output::{age, say};
 use convene_report::terminal::print;
 use convene_report::{Code, Failure};
-use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use k8s_openapi::jiff::Timestamp;
 
 /// The directory in which a restore saves the data that it replaces.
 pub const BEFORE_RESTORE: &str = "before-restore/";
@@ -82,15 +83,6 @@ fn table(backups: &[Backup], now: Timestamp) -> String {
         table += &format!("\n{:width$}  {age:>7}  {keys:>10}", backup.name);
     }
     table
-}
-
-fn age(age: SignedDuration) -> String {
-    let (hours, minutes) = (age.as_hours().max(0), age.as_mins().max(0));
-    match hours {
-        0 => format!("{minutes}m"),
-        1..48 => format!("{hours}h{}m", minutes % 60),
-        _ => format!("{}d{}h", hours / 24, hours % 24),
-    }
 }
 
 #[cfg(test)]

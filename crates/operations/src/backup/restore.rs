@@ -3,7 +3,9 @@
 use super::job::{self, EndedJob, Output};
 use super::list::{BEFORE_RESTORE, Backup};
 use super::template::{self, FETCH_STEP, PREVIEW, RESTORE, has_same_purpose};
-use crate::operation::{Consent, Operation, print_next_steps, say};
+use crate::operation::{Consent, Operation};
+use crate::output::{print_next_steps, say};
+use convene_report::terminal::print;
 use convene_report::{Advice, Code, Failure, Reason, advice, quoted};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -127,7 +129,7 @@ async fn preview(
         "\nNothing was changed. To {}, run:",
         effect(request)
     ));
-    convene_report::terminal::print(format!("  {}", command(operation, backup, request)));
+    print(format!("  {}", command(operation, backup, request)));
     Ok(Code::Negative)
 }
 

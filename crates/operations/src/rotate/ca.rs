@@ -7,7 +7,8 @@ use super::pods::Stamp;
 use super::record::{Record, fingerprint};
 use super::rollout::restart_servers;
 use super::{Rotation, ask_for_change, out_of_order, update_copies};
-use crate::operation::{Consent, ask_for_consent, print_next_steps, say};
+use crate::operation::Consent;
+use crate::output::{ask_for_consent, print_next_steps, say};
 use convene_controllers::secrets::Error;
 use convene_controllers::secrets::ca::{self, CertificateAuthority, is_valid_for, split_bundle};
 use convene_controllers::secrets::certificates::{
@@ -16,6 +17,7 @@ use convene_controllers::secrets::certificates::{
 };
 use convene_controllers::secrets::objects::{ObjectData, StoredObject};
 use convene_network::certificate::ca_validity;
+use convene_report::terminal::print;
 use convene_report::{Code, Failure, Reason, advice};
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::jiff::Timestamp;
@@ -152,7 +154,7 @@ async fn trust(
     if certificates.has_expired_ca() {
         say("The old CA has expired, so no server could rejoin after a restart. Go on with:");
         let command = rotation.operation.command("rotate ca issue --force --yes");
-        convene_report::terminal::print(format!("  {command}"));
+        print(format!("  {command}"));
         return Ok(Code::Success);
     }
     restart_servers(rotation, &certificates.stamp()).await?;

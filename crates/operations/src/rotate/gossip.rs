@@ -1,10 +1,11 @@
 //! Rotates the gossip key through Consul's keyring API, without a restart.
 
 use super::{Rotation, out_of_order, secret, update_copies};
-use crate::operation::{Consent, ask_for_consent, print_next_steps, say};
-use convene_consul::Member;
+use crate::operation::Consent;
+use crate::output::{ask_for_consent, print_next_steps, say};
 use convene_consul::credentials::Secret;
 use convene_consul::http::keyring::KeyChange;
+use convene_consul::{AgentClient, Member};
 use convene_controllers::secrets::credential::Credential::GossipKey;
 use convene_controllers::secrets::dns_token::DnsToken;
 use convene_report::{Advice, Code, Failure, advice};
@@ -55,7 +56,7 @@ async fn install(rotation: &mut Rotation, key: &Secret) -> Result<(), Failure> {
         return Err(secret::ask_for_value(GossipKey));
     }
     // Repeat both, because an agent that joins in between cannot use a key that it lacks.
-    let install_and_use = async |api: &convene_consul::AgentClient| {
+    let install_and_use = async |api: &AgentClient| {
         api.change_keyring(KeyChange::Install, key).await?;
         api.change_keyring(KeyChange::Use, key).await
     };

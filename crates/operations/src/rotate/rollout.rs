@@ -2,7 +2,7 @@
 
 use super::Rotation;
 use super::pods::{Stamp, is_rollout_manual, is_serving};
-use crate::operation::say;
+use crate::output::say;
 use convene_report::Failure;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;

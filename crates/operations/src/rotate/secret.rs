@@ -2,7 +2,7 @@
 
 use super::record::Record;
 use super::{Rotation, ask_for_change, out_of_order};
-use crate::operation::say;
+use crate::output::say;
 use convene_consul::credentials::Secret;
 use convene_controllers::secrets::credential::Credential;
 use convene_controllers::secrets::dns_token::DnsToken;

@@ -3,6 +3,7 @@
 use super::origin::{Origin, PresentData, needs_consent};
 use super::undo::save_present_data;
 use super::{WITHOUT_CLI, api, denial, describe, failed_test_write, no_server_responds, rejection};
+use crate::output::{age, print_next_steps};
 use convene_cluster::collect::Collector;
 use convene_cluster::invocation::{convene_command, rescue_command};
 use convene_cluster::model::{DataCounts, View};
@@ -12,7 +13,7 @@ use convene_cluster::transfer::{RequestError, Snapshot, Upload, check_snapshot};
 use convene_consul::AgentClient;
 use convene_consul::credentials::Secret;
 use convene_report::terminal::{fitted, print};
-use convene_report::{Advice, Failure, Layout, Reason, advice, quoted, terminal};
+use convene_report::{Advice, Failure, Reason, advice, quoted};
 use k8s_openapi::jiff::Timestamp;
 use std::path::Path;
 
@@ -99,7 +100,7 @@ pub async fn preview_restore(
     if !destination.is_new && !options.skips_save {
         print("Before the upload, the present data would be saved to a new file.");
     }
-    print_steps(
+    print_next_steps(
         &if needs_consent(origin, present_data) && !options.allows_other_servers {
             advice![
                 "nothing was changed. Check the file, the context and the namespace.",
@@ -116,7 +117,7 @@ pub async fn preview_restore(
 fn provenance(snapshot: &Snapshot, origin: Origin, now: Timestamp) -> String {
     let time = snapshot.taken.map_or_else(
         || "an unknown time".to_owned(),
-        |taken| format!("{taken:.0}{}", age(taken, now)),
+        |taken| format!("{taken:.0} ({} ago)", age(now.duration_since(taken))),
     );
     let servers = match origin {
         Origin::ThisCluster => "Its servers are this cluster's".to_owned(),
@@ -124,16 +125,6 @@ fn provenance(snapshot: &Snapshot, origin: Origin, now: Timestamp) -> String {
         Origin::Unknown => "It is unknown whether its servers are this cluster's".to_owned(),
     };
     format!("The snapshot was taken at {time}. {servers}.")
-}
-
-fn age(time: Timestamp, now: Timestamp) -> String {
-    let age = now.duration_since(time);
-    match age.as_hours() {
-        _ if age.is_negative() => String::new(),
-        ..2 => format!(" ({} min ago)", age.as_mins()),
-        hours @ 2..48 => format!(" ({hours} hours ago)"),
-        hours => format!(" ({} days ago)", hours / 24),
-    }
 }
 
 /// Saves the present data, restores the snapshot, and prints the next steps. Never retries, because
@@ -188,7 +179,7 @@ pub async fn restore(
         view.stateful_set_ref(),
         view.kubectl.namespace
     )));
-    print_steps(&next_steps(&view));
+    print_next_steps(&next_steps(&view));
     Ok(())
 }
 
@@ -309,9 +300,4 @@ fn next_steps(view: &View) -> Advice {
         Advice::command(convene_command(view, "doctor"))
     ]);
     steps.into_iter().collect()
-}
-
-fn print_steps(steps: &Advice) {
-    let steps = steps.render(Layout::Script("  "), terminal::terminal_columns());
-    print(format!("\nNext steps:\n{steps}"));
 }
