@@ -16,6 +16,7 @@ use support::server::new_ip;
 const STATEFUL_SET: &str = "statefulsets/consul-server";
 const SERVER: &str = "pods/consul-server-0";
 const NEXT_CA: &str = "secrets/consul-ca-next";
+const RECORDS: &str = "configmaps/consul-rotations";
 const OUT_OF_ORDER: &str = "78 RotationOutOfOrder";
 
 /// A release with one server. Without `--timeout=0s`, a command would wait for [`Self::restart`].
@@ -167,10 +168,22 @@ fn each_phase_of_the_ca_refuses_before_its_predecessor() {
     assert_eq!(release.0.value(CA_SECRET, "tls.crt"), new);
     assert_eq!(release.0.kubernetes.get(NEXT_CA), Value::Null);
     release.assert_refused("rotate ca trust", "0");
+    let record = release.0.value(RECORDS, "consul-ca");
+    let mut record: Value = serde_json::from_str(&record).unwrap();
+    record["added_at"] = json!("2026-01-01T00:00:00Z");
+    let data = json!({"data": {"consul-ca": record.to_string()}});
+    release.0.kubernetes.apply(RECORDS, data);
+    release.assert_refused("rotate ca trust", OUT_OF_ORDER);
+    // The export of the Secrets selects by label.
+    assert_eq!(
+        release.0.kubernetes.get(RECORDS)["metadata"]["labels"],
+        Value::Null
+    );
 
     release.assert_refused("rotate ca retire", "1");
     release.complete("rotate ca retire --yes");
-    assert_eq!(release.bundle(), format!("{other}{new}"));
+    assert_eq!(release.bundle(), new);
+    assert_eq!(release.0.kubernetes.get(RECORDS), Value::Null);
     release.assert_refused("rotate ca retire --yes", "0");
 }
 
@@ -192,6 +205,9 @@ fn unready_server_stops_every_rotation_but_not_the_wait_for_its_restart() {
     );
     release.restart();
     release.assert_refused("rotate ca trust", "75 OperationUnfinished");
+    release.set_ready("True");
+    assert_eq!(release.run("rotate ca trust"), "0");
+    release.set_ready("False");
     release.assert_refused("rotate ca issue --yes", "75 ServersNotReady");
 }
 
@@ -237,6 +253,30 @@ fn the_users_own_ca_or_certificate_is_rolled_out_but_not_changed() {
         release.assert_refused("rotate ca retire --yes", "78 CredentialNeeded");
         release.set_bundle(&new.certificate);
         release.complete("rotate ca retire --yes");
+    }
+}
+
+#[test]
+fn a_new_ca_may_be_in_the_bundle_already() {
+    let new = ca::create(SystemTime::now()).unwrap();
+    // The user has added their own, or copied it from the first datacenter.
+    for is_own in [true, false] {
+        let release = Release::new();
+        let both = release.bundle() + &new.certificate;
+        release.set_bundle(&both);
+        if is_own {
+            release.take_over(CA_SECRET);
+        } else {
+            release.store(NEXT_CA, &new);
+        }
+        release.complete("rotate ca trust");
+        assert_eq!(release.bundle(), both);
+        if is_own {
+            release.store(CA_SECRET, &new);
+        }
+        release.complete("rotate ca issue --yes");
+        release.complete("rotate ca retire --yes");
+        assert_eq!(release.bundle(), new.certificate);
     }
 }
 

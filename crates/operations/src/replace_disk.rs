@@ -44,7 +44,7 @@ pub async fn replace_disk(
     let (server, claims) = refusal::own_claims(&view, pod).map_err(refuse)?;
     let disk = Disk::read(&operation.kube, pod, &claims).await?;
     let record = match Record::of(&view, server) {
-        Some(record) if !request.starts_over => Record {
+        Some(record) if !request.starts_over && !disk.has_lost_new_claim(&record) => Record {
             at: Timestamp::now(),
             ..record
         },

@@ -24,6 +24,7 @@ use convene_kubernetes::pod::mounted_secrets;
 use convene_report::{Advice, Code, Failure, Reason, advice};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::jiff::Timestamp;
 use record::Record;
 
 /// The Deployment that runs `convene secrets`.
@@ -156,6 +157,34 @@ impl Rotation {
         Err(Failure::new(Reason::ServersNotReady, message))
     }
 
+    /// Returns the record of the unfinished rotation of the credential in the object `name`.
+    async fn record(&self, name: &str) -> Result<Option<Record>, Failure> {
+        Record::read(&self.operation.kube, name).await
+    }
+
+    async fn begin(&self, name: &str, record: Record) -> Result<Record, Failure> {
+        self.require_ready()?;
+        record.store(&self.operation.kube, name).await?;
+        Ok(record)
+    }
+
+    /// Records that the first call has succeeded. Fails if it did so long ago, because the operator
+    /// would take this success for a new credential. `last_step` has the arguments that retire it.
+    async fn finish_first_call(&self, name: &str, last_step: &str) -> Result<(), Failure> {
+        match self.record(name).await? {
+            Some(record) if record.is_too_old_to_repeat() => {
+                let problem =
+                    "nothing new was generated, because an earlier rotation is unfinished";
+                Err(out_of_order(self, problem, &format!("{last_step} --yes")))
+            }
+            Some(mut record) if record.added_at.is_none() => {
+                record.added_at = Some(Timestamp::now());
+                Ok(record.store(&self.operation.kube, name).await?)
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Fails if a client in this namespace that mounts `secret`, or any client if that is `None`,
     /// has run since before the rotation.
     async fn require_restarted_clients(
@@ -167,12 +196,12 @@ impl Rotation {
             return Ok(());
         }
         let clients = self.operation.kube.list::<Pod>(pods::CLIENTS, "").await?;
-        let old = pods::older_than(&clients, record.at, secret);
+        let old = pods::older_than(&clients, record.added_at.unwrap_or(Timestamp::MAX), secret);
         let Some(first) = old.first() else {
             return Ok(());
         };
         let message = format!(
-            "{} client Pods, such as {first}, are older than this rotation, and could be cut off. \
+            "{} client Pods, such as {first}, are older than the new credential, and could be cut off. \
              Restart them first: see docs/applications.md#restart-the-clients. To go ahead anyway, \
              add --force",
             old.len()

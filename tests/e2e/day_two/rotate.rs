@@ -106,11 +106,33 @@ fn tokens_stay_valid_until_they_are_retired() {
             }
         }
     });
+    rotate_after_a_forgotten_retirement(&release);
     rotate_extended_secret(&release);
     release.until_clients_work();
     release
         .servers
         .assert_no_findings(&release.token("management"));
+}
+
+/// Neither call may report success while the token that the operator wants gone stays valid.
+fn rotate_after_a_forgotten_retirement(release: &Release) {
+    const OUT_OF_ORDER: &str = "78 RotationOutOfOrder";
+    let old = release.token("sync");
+    assert_eq!(release.run("rotate token sync"), "0");
+    release.servers.sh(
+        r#"kubectl get configmap consul-rotations -o json | sed 's/added_at\\":\\"20../added_at\\":\\"2020/' | kubectl replace -f -"#,
+    );
+    assert_eq!(release.run("rotate token sync"), OUT_OF_ORDER);
+    release.servers.kubectl("delete configmap consul-rotations");
+    assert_eq!(
+        release.run("rotate token sync --retire --yes"),
+        OUT_OF_ORDER
+    );
+    let id = release.output.borrow().rsplit("are: ").next().unwrap()[..36].to_owned();
+    release.servers.kubectl(&format!(
+        "exec deployment/consul-secure -- consul acl token delete -accessor-id={id}"
+    ));
+    assert!(!release.is_valid(&old));
 }
 
 fn rotate_extended_secret(release: &Release) {

@@ -143,7 +143,7 @@ impl Ending {
         let padding = io::copy(&mut rest, &mut io::sink())?;
         match block.len() {
             0 => Ok(Self::Missing),
-            ..TAR_BLOCK_SIZE => Err(io::ErrorKind::UnexpectedEof.into()),
+            1..TAR_BLOCK_SIZE => Err(io::ErrorKind::UnexpectedEof.into()),
             _ if padding == 0 && block == [0; TAR_BLOCK_SIZE] => Ok(Self::Marker),
             _ => Ok(Self::Padding),
         }

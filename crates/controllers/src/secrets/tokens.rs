@@ -135,7 +135,7 @@ async fn create_agent_token_secret(
     dns_token: DnsToken,
 ) -> Result<String, Error> {
     let token = Uuid::new_v4().to_string();
-    let management = Some(management).filter(|_| name == SERVER_ACL_SECRET);
+    let management = (name == SERVER_ACL_SECRET).then_some(management);
     let data = agent_token_data(&token, management, dns_token);
     objects.create_secret(name, &data).await?;
     Ok(token)

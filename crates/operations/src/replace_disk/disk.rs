@@ -95,6 +95,14 @@ impl Disk {
         self.old_claims(record).next().is_none() && self.claims.iter().all(Option::is_some)
     }
 
+    /// Whether someone has deleted a PVC that the recorded replacement created.
+    pub fn has_lost_new_claim(&self, record: &Record) -> bool {
+        self.claims.iter().flatten().any(|claim| {
+            claim.metadata.deletion_timestamp.is_some()
+                && !self.old_claims(record).any(|old| old == claim)
+        })
+    }
+
     pub fn deletions(&self, record: &Record) -> Deletions<'_> {
         let claims = self.old_claims(record);
         Deletions {
@@ -172,6 +180,22 @@ mod tests {
             let is_complete = disk.unfinished_step("a", &record(0)).is_none();
             let actual = (deletions.claims.len(), deletions.pod.is_some(), is_complete);
             assert_eq!(actual, expected, "{claim} {pod}");
+        }
+    }
+
+    #[test]
+    fn record_does_not_cover_a_deleted_new_pvc() {
+        for (uid, deleted_at, expected) in [
+            ("new", Some(ago(1)), true),
+            ("new", None, false),
+            ("old", Some(ago(1)), false),
+        ] {
+            let claim = typed(json!({"metadata": {"uid": uid, "deletionTimestamp": deleted_at}}));
+            let disk = Disk {
+                pod: None,
+                claims: vec![claim],
+            };
+            assert_eq!(disk.has_lost_new_claim(&record(0)), expected);
         }
     }
 

@@ -81,7 +81,7 @@ impl Certificates {
     }
 
     fn has_new_ca(&self, record: &Record) -> bool {
-        record.old_bundle != Some(fingerprint(&self.trusted().concat()))
+        self.trusted().iter().any(|ca| !record.is_old(ca))
     }
 
     fn is_issued(&self, record: &Record) -> bool {
@@ -97,14 +97,14 @@ impl Certificates {
 
 pub async fn run(rotation: &mut Rotation, phase: CaPhase) -> Result<Code, Failure> {
     let certificates = Certificates::read(rotation).await?;
-    match (phase, Record::read(rotation, CA_CONFIG_MAP).await?) {
+    match (phase, rotation.record(CA_CONFIG_MAP).await?) {
         (CaPhase::Trust, Some(record)) => trust(rotation, certificates, &record).await,
         (CaPhase::Trust, None) => {
             let record = begin(rotation, &certificates).await?;
             trust(rotation, certificates, &record).await
         }
         (CaPhase::Issue, Some(record)) => issue(rotation, &certificates, &record).await,
-        (CaPhase::Retire, Some(record)) => retire(rotation, &certificates, record).await,
+        (CaPhase::Retire, Some(record)) => retire(rotation, &certificates, &record).await,
         (CaPhase::Retire, None) if certificates.stamp().is_on_template(&rotation.view) => {
             say("The last rotation is complete, so there is nothing to retire.");
             Ok(Code::Success)
@@ -117,6 +117,8 @@ pub async fn run(rotation: &mut Rotation, phase: CaPhase) -> Result<Code, Failur
     }
 }
 
+/// Records the CAs to retire. In a generated bundle, those are all, because a lost key or an earlier
+/// rotation can have left one behind. A user's bundle may have the new CA already, and others.
 async fn begin(rotation: &Rotation, certificates: &Certificates) -> Result<Record, Failure> {
     let Some((issuer, _)) = certificates.issuers().next() else {
         let message = format!(
@@ -125,11 +127,23 @@ async fn begin(rotation: &Rotation, certificates: &Certificates) -> Result<Recor
         );
         return Err(Failure::new(Reason::SecretUnusable, message));
     };
-    let record = Record {
-        old_bundle: Some(fingerprint(&certificates.trusted().concat())),
-        ..Record::new(&issuer)
-    };
-    record.begin(rotation, CA_CONFIG_MAP).await
+    let mut old = vec![issuer];
+    if certificates.is_generated() {
+        // A second datacenter has a copy of the first one's new CA.
+        let next = rotation
+            .objects
+            .secret(NEXT_CA_SECRET)
+            .await?
+            .unwrap_or_default();
+        let next = split_bundle(&certificate_in(&next).certificate);
+        old.extend(
+            certificates
+                .trusted()
+                .into_iter()
+                .filter(|ca| !next.contains(ca)),
+        );
+    }
+    rotation.begin(CA_CONFIG_MAP, Record::new(&old)).await
 }
 
 async fn trust(
@@ -138,11 +152,10 @@ async fn trust(
     record: &Record,
 ) -> Result<Code, Failure> {
     if certificates.is_issued(record) {
-        say(format!(
-            "The rotation that began at {:.0} is past this phase, so nothing was changed. It ends \
-             with `ca retire`.",
-            record.at
-        ));
+        rotation
+            .finish_first_call(CA_CONFIG_MAP, "ca retire")
+            .await?;
+        say("The rotation is past this phase, so nothing was changed. It ends with `ca retire`.");
         return Ok(Code::Success);
     }
     if certificates.is_generated() {
@@ -151,19 +164,31 @@ async fn trust(
         let change = format!("Append your new CA's certificate to the ConfigMap {CA_CONFIG_MAP}");
         return Err(ask_for_change("CA or the server certificate", &change));
     }
-    if certificates.has_expired_ca() {
+    let is_expired = certificates.has_expired_ca();
+    if !is_expired {
+        restart_servers(rotation, &certificates.stamp()).await?;
+    }
+    // Until `issue`, the new CA is unused, so it is as good as a newer one.
+    if record.added_at.is_none() {
+        rotation
+            .finish_first_call(CA_CONFIG_MAP, "ca retire")
+            .await?;
+    }
+    if is_expired {
         say("The old CA has expired, so no server could rejoin after a restart. Go on with:");
         let command = rotation.operation.command("rotate ca issue --force --yes");
         print(format!("  {command}"));
         return Ok(Code::Success);
     }
-    restart_servers(rotation, &certificates.stamp()).await?;
     say("The servers trust the old CA and the new one.");
     print_next_steps(&advice![
         rotation.restart_clients().await,
         update_copies(
             &format!("ConfigMap {CA_CONFIG_MAP}"),
             "applications and other clients, which you must then restart"
+        ),
+        format!(
+            "copy the Secret {NEXT_CA_SECRET} to any other datacenter, and run each phase there too"
         ),
         rotation.next_step("ca issue")
     ]);
@@ -201,9 +226,7 @@ async fn issue(
     if !certificates.is_issued(record) {
         // With an expired CA, `trust` restarts nothing, and no client can connect anyway.
         let is_expired = certificates.has_expired_ca();
-        if !certificates.has_new_ca(record)
-            || !is_expired && !stamp.is_on_all_servers(&rotation.view)
-        {
+        if record.added_at.is_none() || !is_expired && !stamp.is_on_all_servers(&rotation.view) {
             return Err(out_of_order(
                 rotation,
                 "some servers do not trust a new CA yet",
@@ -300,14 +323,14 @@ async fn issue_certificate(
 async fn retire(
     rotation: &mut Rotation,
     certificates: &Certificates,
-    record: Record,
+    record: &Record,
 ) -> Result<Code, Failure> {
     let mut stamp = certificates.stamp();
     let (old, kept): (Vec<_>, Vec<_>) = certificates
         .trusted()
         .into_iter()
         .partition(|ca| record.is_old(ca));
-    if !certificates.is_issued(&record)
+    if !certificates.is_issued(record)
         || !old.is_empty() && !stamp.is_on_all_servers(&rotation.view)
     {
         let problem = "some servers do not have a certificate from the new CA yet";
@@ -322,7 +345,9 @@ async fn retire(
             ));
         }
         say(format!(
-            "Plan: remove the old CA from the ConfigMap {CA_CONFIG_MAP}, and restart the servers."
+            "Plan: remove {} of the {} CAs from the ConfigMap {CA_CONFIG_MAP}, and restart the servers.",
+            old.len(),
+            old.len() + kept.len()
         ));
         if rotation.consent == Consent::Missing {
             return Ok(ask_for_consent());
@@ -335,11 +360,11 @@ async fn retire(
         stamp = Certificates::read(rotation).await?.stamp();
     }
     restart_servers(rotation, &stamp).await?;
-    record.end(rotation, CA_CONFIG_MAP).await?;
+    Record::remove(&rotation.operation.kube, CA_CONFIG_MAP).await?;
     say("The servers no longer trust the old CA.");
     if kept.len() > 1 {
         say(format!(
-            "Besides the new CA, they trust {} more that this rotation did not add.",
+            "Besides the new CA, they trust {} more that you have added.",
             kept.len() - 1
         ));
     }

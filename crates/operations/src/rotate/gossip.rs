@@ -1,5 +1,6 @@
 //! Rotates the gossip key through Consul's keyring API, without a restart.
 
+use super::record::Record;
 use super::{Rotation, out_of_order, secret, update_copies};
 use crate::operation::Consent;
 use crate::output::{ask_for_consent, print_next_steps, say};
@@ -28,6 +29,7 @@ pub async fn add(rotation: &mut Rotation) -> Result<Code, Failure> {
     )
     .await?;
     install(rotation, &key).await?;
+    secret::finish_first_call(rotation, GossipKey).await?;
     say("They still accept the old key.");
     let steps = advice![
         update_copies(
@@ -67,7 +69,7 @@ async fn install(rotation: &mut Rotation, key: &Secret) -> Result<(), Failure> {
 
 pub async fn retire(rotation: &mut Rotation) -> Result<Code, Failure> {
     rotation.require_ready()?;
-    let (key, record) = secret::read_for_retirement(rotation, GossipKey).await?;
+    let (key, _) = secret::read_for_retirement(rotation, GossipKey).await?;
     let mut keyring = rotation.request(async |api| api.keyring().await).await?;
     if !keyring.uses_only(&key) {
         let problem = "some agents do not encrypt with the key in the Secret";
@@ -90,9 +92,7 @@ pub async fn retire(rotation: &mut Rotation) -> Result<Code, Failure> {
             .request(async |api| api.change_keyring(KeyChange::Remove, &old).await)
             .await?;
     }
-    if let Some(record) = record {
-        record.end(rotation, &GossipKey.secret_name()).await?;
-    }
+    Record::remove(&rotation.operation.kube, &GossipKey.secret_name()).await?;
     say("All running agents accept only the key in the Secret.");
     print_any(&missed);
     Ok(Code::Success)

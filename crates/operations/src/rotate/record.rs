@@ -2,32 +2,33 @@
 //!
 //! Consul cannot tell that: a restore brings earlier tokens back, and a rotation by hand can leave
 //! a key behind. The records have a ConfigMap of their own, because users recreate the StatefulSet
-//! and their own Secrets.
+//! and their own Secrets. It has no label, so that an export of the Secrets cannot bring back a
+//! rotation that has ended.
 
-use super::Rotation;
 use aws_lc_rs::digest::{SHA256, digest};
-use convene_controllers::secrets::objects::ObjectData;
+use convene_kubernetes::{Error, Kube};
 use convene_report::{Failure, Reason};
 use data_encoding::HEXLOWER;
 use k8s_openapi::api::core::v1::ConfigMap;
-use k8s_openapi::jiff::Timestamp;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use std::collections::BTreeSet;
 
 /// Has one entry for each unfinished rotation, named after the object that holds the credential.
 const CONFIG_MAP: &str = "consul-rotations";
 /// The length of a fingerprint in hexadecimal digits.
 const FINGERPRINT_LENGTH: usize = 16;
+/// How long after its success the first call can be repeated with the same result. Later, the
+/// operator probably expects a new credential, and may have forgotten to retire the old one.
+const REPEAT_PERIOD: SignedDuration = SignedDuration::from_hours(1);
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Record {
-    /// The [`fingerprint`] of the credential to retire.
-    pub old: String,
-    /// For a CA, the fingerprint of the bundle before the new CA was added.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub old_bundle: Option<String>,
-    /// When the rotation started.
-    pub at: Timestamp,
+    /// The [`fingerprint`] of each credential to retire.
+    old: BTreeSet<String>,
+    /// When the first call succeeded. A Pod that is older may lack the new credential.
+    pub added_at: Option<Timestamp>,
 }
 
 /// Identifies a credential without revealing it.
@@ -38,26 +39,26 @@ pub fn fingerprint(credential: &str) -> String {
 }
 
 impl Record {
-    pub fn new(old: &str) -> Self {
+    pub fn new(old: &[impl AsRef<str>]) -> Self {
         Self {
-            old: fingerprint(old),
-            old_bundle: None,
-            at: Timestamp::now(),
+            old: old.iter().map(|it| fingerprint(it.as_ref())).collect(),
+            added_at: None,
         }
     }
 
     pub fn is_old(&self, credential: &str) -> bool {
-        fingerprint(credential) == self.old
+        self.old.contains(&fingerprint(credential))
     }
 
-    pub async fn read(rotation: &Rotation, name: &str) -> Result<Option<Self>, Failure> {
-        let records = rotation
-            .objects
-            .config_map(CONFIG_MAP)
-            .await?
-            .unwrap_or_default();
-        records
-            .text(name)
+    pub fn is_too_old_to_repeat(&self) -> bool {
+        self.added_at
+            .is_some_and(|time| Timestamp::now().duration_since(time) > REPEAT_PERIOD)
+    }
+
+    pub async fn read(kube: &Kube, name: &str) -> Result<Option<Self>, Failure> {
+        let records = kube.get::<ConfigMap>(CONFIG_MAP).await?;
+        let text = records.and_then(|records| records.data?.remove(name));
+        text.as_deref()
             .map(serde_json::from_str)
             .transpose()
             .map_err(|error| {
@@ -68,29 +69,33 @@ impl Record {
             })
     }
 
-    /// Stores the record, unless another operator has just begun the same rotation.
-    pub async fn begin(self, rotation: &Rotation, name: &str) -> Result<Self, Failure> {
-        rotation.require_ready()?;
-        let objects = &rotation.objects;
-        let data = ObjectData::from([(name.to_owned(), json!(self).to_string())]);
-        match objects.config_map(CONFIG_MAP).await? {
-            None => objects.create_config_map(CONFIG_MAP, &data).await?,
-            Some(records) if records.text(name).is_none() => {
-                objects
-                    .update_config_map(CONFIG_MAP, &records, &data)
-                    .await?;
-            }
-            Some(_) => return Ok(Self::read(rotation, name).await?.unwrap_or(self)),
-        }
-        Ok(self)
+    pub async fn store(&self, kube: &Kube, name: &str) -> Result<(), Error> {
+        let mut records = kube.get::<ConfigMap>(CONFIG_MAP).await?.unwrap_or_default();
+        records.metadata.name = Some(CONFIG_MAP.to_owned());
+        let data = records.data.get_or_insert_default();
+        data.insert(name.to_owned(), json!(self).to_string());
+        write(kube, &records).await
     }
 
-    pub async fn end(self, rotation: &Rotation, name: &str) -> Result<(), Failure> {
-        let patch = json!({"data": {name: null}});
-        Ok(rotation
-            .operation
-            .kube
-            .patch::<ConfigMap>(CONFIG_MAP, &patch)
-            .await?)
+    /// Removes a record, and the ConfigMap with its last one.
+    pub async fn remove(kube: &Kube, name: &str) -> Result<(), Error> {
+        let Some(mut records) = kube.get::<ConfigMap>(CONFIG_MAP).await? else {
+            return Ok(());
+        };
+        let data = records.data.get_or_insert_default();
+        data.remove(name);
+        if data.is_empty() {
+            return kube.delete(&records).await;
+        }
+        write(kube, &records).await
     }
+}
+
+async fn write(kube: &Kube, records: &ConfigMap) -> Result<(), Error> {
+    if kube.write(records).await? {
+        return Ok(());
+    }
+    Err(Error::Conflict {
+        name: CONFIG_MAP.to_owned(),
+    })
 }

@@ -45,19 +45,17 @@ pub async fn renew(
 ) -> Result<Secret, Failure> {
     let name = credential.secret_name();
     let (secret, value) = read(rotation, credential).await?;
-    let record = match Record::read(rotation, &name).await? {
+    let record = match rotation.record(&name).await? {
         Some(record) => record,
         None => {
-            Record::new(in_use.unwrap_or(&value.0))
-                .begin(rotation, &name)
+            rotation
+                .begin(&name, Record::new(&[in_use.unwrap_or(&value.0)]))
                 .await?
         }
     };
     if !record.is_old(&value.0) {
         say(format!(
-            "The Secret {name} already has the new value of the rotation that began at {:.0}. To \
-             replace that value too, first finish with --retire.",
-            record.at
+            "The Secret {name} already has the new value of an unfinished rotation."
         ));
         return Ok(value);
     }
@@ -72,6 +70,17 @@ pub async fn renew(
     Ok(read(rotation, credential).await?.1)
 }
 
+/// Ends the first call, once Consul and the servers have the new value.
+pub async fn finish_first_call(
+    rotation: &Rotation,
+    credential: Credential<'_>,
+) -> Result<(), Failure> {
+    let last_step = format!("{} --retire", words(credential));
+    rotation
+        .finish_first_call(&credential.secret_name(), &last_step)
+        .await
+}
+
 pub fn ask_for_value(credential: Credential) -> Failure {
     let change = match credential {
         Credential::GossipKey => "Put a new key from `consul keygen` into its encrypt setting",
@@ -81,20 +90,20 @@ pub fn ask_for_value(credential: Credential) -> Failure {
     ask_for_change(&format!("Secret {}", credential.secret_name()), change)
 }
 
-/// Returns the value to keep, and the record unless no rotation is in progress. Fails if the Secret
-/// still has the value to retire.
+/// Returns the value to keep, and the record unless no rotation is in progress. Fails unless its
+/// first call has succeeded.
 pub async fn read_for_retirement(
     rotation: &Rotation,
     credential: Credential<'_>,
 ) -> Result<(Secret, Option<Record>), Failure> {
     let name = credential.secret_name();
     let (_, value) = read(rotation, credential).await?;
-    let record = Record::read(rotation, &name).await?;
+    let record = rotation.record(&name).await?;
     if record
         .as_ref()
-        .is_some_and(|record| record.is_old(&value.0))
+        .is_some_and(|it| it.added_at.is_none() || it.is_old(&value.0))
     {
-        let problem = format!("the Secret {name} has no new value yet");
+        let problem = format!("no new value of the Secret {name} has been rolled out yet");
         return Err(out_of_order(rotation, &problem, &words(credential)));
     }
     Ok((value, record))

@@ -65,6 +65,7 @@ pub async fn add_management(rotation: &mut Rotation) -> Result<Code, Failure> {
     rotation
         .request(async |api| api.verify_management_token(&token).await)
         .await?;
+    secret::finish_first_call(rotation, ManagementToken).await?;
     say("Consul and all servers have the new management token. The old one is still valid.");
     print_next_steps(&advice![
         update_copies(
@@ -92,10 +93,7 @@ async fn servers_management_token(rotation: &Rotation) -> Result<String, Failure
 pub async fn add_agent(rotation: &mut Rotation, name: &str) -> Result<Code, Failure> {
     let credential = AgentToken(name);
     let (_, management) = secret::read(rotation, ManagementToken).await?;
-    if Record::read(rotation, &credential.secret_name())
-        .await?
-        .is_none()
-    {
+    if rotation.record(&credential.secret_name()).await?.is_none() {
         rotation.require_ready()?;
     }
     // This also shows that the new token can be created, before any Pod gets it.
@@ -116,6 +114,7 @@ pub async fn add_agent(rotation: &mut Rotation, name: &str) -> Result<Code, Fail
         .request(async |api| acls::ensure_token(api, &management, name, &token).await)
         .await?;
     restart_servers_for(rotation, credential, &token).await?;
+    secret::finish_first_call(rotation, credential).await?;
     say("Consul has the new token. The old one is still valid.");
     let (users, restart) = match name {
         SERVER => ("other servers", Advice::default()),
@@ -137,18 +136,6 @@ pub async fn retire(rotation: &mut Rotation, credential: Credential<'_>) -> Resu
     rotation.require_ready()?;
     let (name, words) = (credential.secret_name(), secret::words(credential));
     let (current, record) = secret::read_for_retirement(rotation, credential).await?;
-    // A server that has not restarted would recreate its management token on becoming the leader,
-    // so --force does not skip this.
-    let are_servers_current =
-        stamp(credential, &current).is_none_or(|it| it.is_on_all_servers(&rotation.view));
-    let not_restarted = out_of_order(
-        rotation,
-        "some servers have not restarted with the new token",
-        &words,
-    );
-    if record.is_some() && !are_servers_current {
-        return Err(not_restarted);
-    }
     let tokens = rotation
         .request(async |api| api.list_tokens().await)
         .await?;
@@ -158,8 +145,11 @@ pub async fn retire(rotation: &mut Rotation, credential: Credential<'_>) -> Resu
     }
     let (old, kept) = earlier_tokens(&tokens, credential, &current, record.as_ref());
     if !old.is_empty() {
-        if !are_servers_current {
-            return Err(not_restarted);
+        // A server that has not restarted would recreate its management token on becoming the
+        // leader, so --force does not skip this.
+        if stamp(credential, &current).is_some_and(|it| !it.is_on_all_servers(&rotation.view)) {
+            let problem = "some servers have not restarted with the new token";
+            return Err(out_of_order(rotation, problem, &words));
         }
         require_unused(rotation, &old).await?;
         if let Some(record) = &record {
@@ -185,17 +175,21 @@ pub async fn retire(rotation: &mut Rotation, credential: Credential<'_>) -> Resu
             _ => say(format!("Deleted the token {}.", token.accessor_id)),
         }
     }
-    match record {
-        Some(record) => record.end(rotation, &name).await?,
-        None if old.is_empty() => say("No rotation is in progress, so nothing was deleted."),
-        None => {}
+    Record::remove(&rotation.operation.kube, &name).await?;
+    if old.is_empty() {
+        say("No rotation has left a token to delete.");
     }
     if !kept.is_empty() {
-        say(format!(
-            "The tokens with these accessor IDs have the same description, and are still valid: {}. \
-             Unless another datacenter uses them, delete them with `consul acl token delete`.",
+        let message = format!(
+            "earlier tokens of the Secret {name} are still valid, but no unfinished rotation has \
+             replaced them. Unless another installation uses them, delete them with `consul acl \
+             token delete -accessor-id=ID`. Their IDs are: {}",
             accessor_ids(&kept)
-        ));
+        );
+        if record.is_none() {
+            return Err(Failure::new(Reason::RotationOutOfOrder, message));
+        }
+        say(format!("Note that {message}."));
     }
     Ok(Code::Success)
 }
@@ -287,7 +281,10 @@ mod tests {
             (AgentToken("client"), None, ["", "client, other"]),
             (AgentToken("sync"), Some("current"), ["", ""]),
         ] {
-            let (record, current) = (recorded.map(Record::new), Secret("current".to_owned()));
+            let (record, current) = (
+                recorded.map(|it| Record::new(&[it])),
+                Secret("current".to_owned()),
+            );
             let (old, kept) = earlier_tokens(&tokens, credential, &current, record.as_ref());
             assert_eq!([accessor_ids(&old), accessor_ids(&kept)], expected);
         }
