@@ -215,7 +215,10 @@ fn gossip_key_is_replaced_on_all_agents_without_a_restart() {
     // The printed command deletes the PVC that would stall the scale-up.
     servers.kubectl("scale statefulset consul-server --replicas=2");
     servers.wait_for_cluster(2);
+    // An earlier export has put the retired key back into the Secret.
+    store(&first);
     assert_eq!(release.run("rotate gossip-key"), "0");
+    assert_ne!(release.gossip_key(), first);
     assert_eq!(release.run("rotate gossip-key --retire --yes"), "0");
     let output = release.output.borrow();
     let delete = output

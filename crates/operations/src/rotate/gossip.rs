@@ -18,16 +18,9 @@ const KEY_LENGTHS: [usize; 3] = [16, 24, 32];
 
 pub async fn add(rotation: &mut Rotation) -> Result<Code, Failure> {
     rotation.require_ready()?;
-    let (_, stored) = secret::read(rotation, GossipKey).await?;
-    let keyring = rotation.request(async |api| api.keyring().await).await?;
-    let in_use = keyring.primary.iter().find(|key| **key != stored.0);
-    let key = secret::renew(
-        rotation,
-        GossipKey,
-        in_use.map(String::as_str),
-        DnsToken::Omit,
-    )
-    .await?;
+    // Change the Secret only once all agents respond.
+    rotation.request(async |api| api.keyring().await).await?;
+    let key = secret::renew(rotation, GossipKey, DnsToken::Omit).await?;
     install(rotation, &key).await?;
     secret::finish_first_call(rotation, GossipKey).await?;
     say("They still accept the old key.");

@@ -36,22 +36,18 @@ pub async fn read(
     Err(Failure::new(Reason::SecretUnusable, message))
 }
 
-/// Returns the new value. `in_use` is the old one if the Secret is already ahead of Consul.
+/// Returns the new value. Whatever the Secret holds at the first call counts as old, even if Consul
+/// uses another value, because the Secret may be from an earlier export.
 pub async fn renew(
     rotation: &Rotation,
     credential: Credential<'_>,
-    in_use: Option<&str>,
     dns_token: DnsToken,
 ) -> Result<Secret, Failure> {
     let name = credential.secret_name();
     let (secret, value) = read(rotation, credential).await?;
     let record = match rotation.record(&name).await? {
         Some(record) => record,
-        None => {
-            rotation
-                .begin(&name, Record::new(&[in_use.unwrap_or(&value.0)]))
-                .await?
-        }
+        None => rotation.begin(&name, Record::new(&[&value.0])).await?,
     };
     if !record.is_old(&value.0) {
         say(format!(

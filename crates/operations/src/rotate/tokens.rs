@@ -45,7 +45,7 @@ async fn restart_servers_for(
 /// Stores the new token, which `consul-secure` then creates in Consul and gives to the servers.
 pub async fn add_management(rotation: &mut Rotation) -> Result<Code, Failure> {
     let in_use = servers_management_token(rotation).await?;
-    let token = secret::renew(rotation, ManagementToken, Some(&in_use), DnsToken::Omit).await?;
+    let token = secret::renew(rotation, ManagementToken, DnsToken::Omit).await?;
     if !is_uuid(&token.0) {
         return Err(secret::ask_for_value(ManagementToken));
     }
@@ -106,7 +106,7 @@ pub async fn add_agent(rotation: &mut Rotation, name: &str) -> Result<Code, Fail
     let version = leader
         .pointer("/Config/Version")
         .and_then(|it| Version::parse(it.as_str()?));
-    let token = secret::renew(rotation, credential, None, DnsToken::of(version)).await?;
+    let token = secret::renew(rotation, credential, DnsToken::of(version)).await?;
     if !is_uuid(&token.0) {
         return Err(secret::ask_for_value(credential));
     }
