@@ -298,6 +298,12 @@ impl Collector {
         }
     }
 
+    /// Adds one server's state to a view from [`Self::collect_objects`]. Each server costs several
+    /// runs of `kubectl`.
+    pub async fn query_server(&mut self, view: &mut View, name: &str) {
+        self.query(view, |server| server.name == name).await;
+    }
+
     /// Updates the selected servers in `view` from their Pods, concurrently.
     async fn query(&mut self, view: &mut View, should_query: impl Fn(&Server) -> bool) {
         let _status = StatusLine::show("Waiting for the servers to respond");

@@ -86,16 +86,17 @@ fn other_user(pods: &[Pod], server: &str, claims: &BTreeSet<String>) -> Option<S
     users.find(|name| name != server)
 }
 
-/// Fails unless a new view shows that the cluster has every write of `first` without this server.
+/// Fails unless the cluster has every write of `first` without this server.
 async fn require_quorum(operation: &mut Operation, first: &View, pod: &str) -> Result<(), Failure> {
     let logs = first.all_servers().filter_map(Server::last_log);
     let index = logs.max().map_or(0, |(_, index)| index);
-    let started = Instant::now();
+    let (started, mut view) = (Instant::now(), first.clone());
     loop {
-        let view = operation.collector.collect().await?;
         match refusal::check_quorum(&view, pod, index) {
+            // The responses are not simultaneous, so under load some voters seem to lag.
             Err(Refusal::NoMajority { .. }) if started.elapsed() < CATCH_UP_TIMEOUT => {
                 operation.wait_for("the other voters to catch up").await?;
+                view = operation.collector.collect().await?;
             }
             result => return result.map_err(|refusal| refusal.failure(&view, pod)),
         }
@@ -176,13 +177,20 @@ async fn wait_for_new_pod(
 /// Waits for the Raft configuration, because a readiness probe that is not convene's passes earlier.
 async fn wait_for_vote(operation: &mut Operation, pod: &str) -> Result<(), Failure> {
     loop {
-        let what = match operation.collector.collect().await {
-            Ok(view) => match view.server(pod) {
-                Some(server) if view.votes(server) => return Ok(()),
-                Some(server) => format!("{pod}, which {}", view.role_text(server)),
-                None => format!("{pod}, which the StatefulSet no longer has"),
-            },
-            Err(failure) => format!("the Kubernetes API: {failure}"),
+        let mut view = match operation.collector.collect_objects().await {
+            Ok(view) => view,
+            Err(failure) => {
+                operation
+                    .wait_for(format!("the Kubernetes API: {failure}"))
+                    .await?;
+                continue;
+            }
+        };
+        operation.collector.query_server(&mut view, pod).await;
+        let what = match view.server(pod) {
+            Some(server) if view.votes(server) => return Ok(()),
+            Some(server) => format!("{pod}, which {}", view.role_text(server)),
+            None => format!("{pod}, which the StatefulSet no longer has"),
         };
         operation.wait_for(what).await?;
     }

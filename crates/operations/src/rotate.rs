@@ -17,7 +17,7 @@ pub use convene_controllers::secrets::credential::Credential;
 pub use tokens::AGENT_TOKENS;
 
 use crate::operation::{Consent, Operation};
-use convene_cluster::model::View;
+use convene_cluster::model::{Server, View};
 use convene_consul::{self as consul, AgentClient};
 use convene_controllers::secrets::objects::ObjectStore;
 use convene_kubernetes::pod::mounted_secrets;
@@ -56,7 +56,7 @@ struct Rotation {
     view: View,
     is_forced: bool,
     consent: Consent,
-    /// The leader's API, once a request has needed it.
+    /// A server's API, once a request has needed it.
     api: Option<AgentClient>,
 }
 
@@ -209,13 +209,13 @@ impl Rotation {
         Err(Failure::new(Reason::CredentialInUse, message))
     }
 
-    /// Sends a request to the leader, and repeats it until it succeeds or ACLs deny it.
+    /// Sends a request to Consul, and repeats it until it succeeds or ACLs deny it.
     async fn request<T>(
         &mut self,
         send: impl AsyncFn(&AgentClient) -> Result<T, consul::Error>,
     ) -> Result<T, Failure> {
         loop {
-            let api = self.leader().await?;
+            let api = self.api().await?;
             match send(&api).await {
                 Ok(response) => return Ok(response),
                 Err(error) if error.is_denied() => return Err(denied(&error)),
@@ -225,22 +225,33 @@ impl Rotation {
         }
     }
 
-    async fn leader(&mut self) -> Result<AgentClient, Failure> {
+    /// Returns the API of a server that has a leader, to which it forwards each request.
+    async fn api(&mut self) -> Result<AgentClient, Failure> {
+        if let Some(api) = &self.api {
+            return Ok(api.clone());
+        }
         loop {
-            if let Some(api) = &self.api {
-                return Ok(api.clone());
-            }
-            let view = self.operation.collector.collect().await?;
-            match view.most_current_server().filter(|_| view.accepts_writes()) {
-                Some((server, _)) => {
-                    let api = self.operation.collector.require_api(&server.name);
-                    self.api =
-                        Some(api.map_err(|error| {
-                            Failure::from_error(Reason::AgentUnavailable, &error)
-                        })?);
+            let collector = &mut self.operation.collector;
+            let mut view = collector.collect_objects().await?;
+            // A rollout restarts the first server last, and a server that has just started can
+            // briefly reject all tokens.
+            let mut candidates = Vec::from_iter(
+                view.servers
+                    .iter()
+                    .rev()
+                    .map(|it| (!it.is_ready, it.name.clone())),
+            );
+            candidates.sort_by_key(|(is_unready, _)| *is_unready);
+            for (_, name) in candidates {
+                collector.query_server(&mut view, &name).await;
+                if view.server(&name).is_some_and(Server::reports_leader) {
+                    let api = collector.require_api(&name);
+                    let api =
+                        api.map_err(|error| Failure::from_error(Reason::AgentUnavailable, &error))?;
+                    return Ok(self.api.insert(api).clone());
                 }
-                None => self.operation.wait_for("Consul to have a leader").await?,
             }
+            self.operation.wait_for("Consul to have a leader").await?;
         }
     }
 
