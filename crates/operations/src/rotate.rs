@@ -2,7 +2,7 @@
 //!
 //! A rotation first adds the new credential beside the old one. Copies of the old one can be on VMs
 //! or in other clusters, so only the operator can say when to retire it. Between these calls, a
-//! [record](record::Record) identifies the old credential.
+//! record identifies the old credential.
 
 mod ca;
 mod gossip;
