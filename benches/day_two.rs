@@ -8,9 +8,6 @@
 
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "as in tests")]
 
-use reqwest::Method;
-use serde_json::{Value, json};
-use std::iter::repeat_with;
 use std::process::{Command, ExitCode};
 use std::time::Instant;
 use support::bench::{Spread, env_or, env_subset, finish_report};
@@ -20,8 +17,6 @@ use support::markdown::Markdown;
 use support::namespace::{TestNamespace, recycle_volumes};
 
 const SHELL_COMMIT: &str = "8756b1d5";
-/// The maximum number of operations in a Consul transaction.
-const MAX_TRANSACTION_OPS: usize = 64;
 
 /// A job, its commands, and the page and the section of its shell. That consists of the section's
 /// blocks that contain the given text.
@@ -95,7 +90,8 @@ fn main() -> ExitCode {
     println!("| KV entries | job | command (s) | shell (s) |\n|--:|---|--:|--:|");
     for keys in env_or("CONVENE_BENCH_KEYS", "100,100000".to_owned()).split(',') {
         let keys: usize = keys.trim().parse().unwrap();
-        store(&servers, keys);
+        servers.store_many_keys(keys);
+        servers.sh("convene backup now");
         for (name, command, source) in JOBS.into_iter().filter(|(name, ..)| rows.contains(name)) {
             let scripts = [command.to_owned(), shell(source)];
             let rounds: Vec<_> = (0..env_or("CONVENE_BENCH_RUNS", 1))
@@ -128,21 +124,6 @@ fn shell([page, section, text]: [&str; 3]) -> String {
         .collect();
     assert_ne!(script, "", "{section}");
     script
-}
-
-/// Writes this many KV entries with 200 random characters each, and backs them up.
-fn store(servers: &TestNamespace, keys: usize) {
-    let set = |number: usize| {
-        let value: String = repeat_with(fastrand::alphanumeric).take(200).collect();
-        json!({"KV": {"Verb": "set", "Key": format!("many/{number}"), "Value": value}})
-    };
-    for first in (0..keys).step_by(MAX_TRANSACTION_OPS) {
-        let operations: Value = (first..keys.min(first + MAX_TRANSACTION_OPS))
-            .map(set)
-            .collect();
-        servers.request_any(Method::PUT, "/v1/txn", &operations.to_string());
-    }
-    servers.sh("convene backup now");
 }
 
 /// Returns the seconds that a script takes on a settled cluster.

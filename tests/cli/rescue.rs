@@ -16,7 +16,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
-use support::command::{run, write_script};
+use support::command::{code_and_reasons, run, write_script};
 use support::deadline::BoundedOutput;
 use support::http::{MockRequest, serve_bytes};
 use support::kubernetes::Kubernetes;
@@ -334,12 +334,7 @@ fn stdout_with_exit_code(command: &mut Command, code: i32) -> String {
 pub fn outcome(command: &mut Command) -> String {
     let output = command.bounded_output().unwrap();
     eprintln!("{output:?}");
-    let mut text = output.status.code().unwrap().to_string();
-    for line in String::from_utf8(output.stderr).unwrap().lines() {
-        let line: Value = serde_json::from_str(line).unwrap();
-        text = format!("{text} {}", line["reason"].as_str().unwrap());
-    }
-    text
+    code_and_reasons(&output)
 }
 
 #[test]

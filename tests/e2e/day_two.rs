@@ -10,7 +10,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
-use support::command::{convene, repository};
+use support::command::{code_and_reasons, convene, repository};
 use support::deadline::BoundedOutput;
 use support::kustomize::image_values;
 use support::namespace::TestNamespace;
@@ -67,17 +67,9 @@ impl Release {
     /// Runs a command, and returns its exit code and reasons, as in `78 JobFailed`.
     fn run(&self, words: &str) -> String {
         let output = self.command(words).bounded_output().unwrap();
-        let stderr = String::from_utf8(output.stderr).unwrap();
-        self.record(
-            words,
-            &(String::from_utf8(output.stdout).unwrap() + &stderr),
-        );
-        let mut outcome = output.status.code().unwrap().to_string();
-        for line in stderr.lines() {
-            let line: Value = serde_json::from_str(line).unwrap();
-            outcome += &format!(" {}", line["reason"].as_str().unwrap());
-        }
-        outcome
+        let text = [&output.stdout[..], &output.stderr].concat();
+        self.record(words, str::from_utf8(&text).unwrap());
+        code_and_reasons(&output)
     }
 
     /// Kills the command whenever it prints a line that it has not printed before, and runs it again

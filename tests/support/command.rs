@@ -3,9 +3,10 @@
 use crate::deadline::{BoundedOutput, COMMAND_DEADLINE};
 use convene_consul::Version;
 use convene_consul::recovery::recovery_drops_entries;
+use serde_json::Value;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Output};
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -118,4 +119,15 @@ fn run_within(command: &mut Command, deadline: Duration) -> Result<String, Strin
         eprint!("{}", text(output.stdout));
         Err(text(output.stderr))
     }
+}
+
+/// Returns the exit code and the reasons of a command that has logged JSON, as in `75 NoLeader`.
+#[track_caller]
+pub fn code_and_reasons(output: &Output) -> String {
+    let mut text = output.status.code().unwrap().to_string();
+    for line in str::from_utf8(&output.stderr).unwrap().lines() {
+        let line: Value = serde_json::from_str(line).unwrap();
+        text = format!("{text} {}", line["reason"].as_str().unwrap());
+    }
+    text
 }

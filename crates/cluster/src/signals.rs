@@ -1,5 +1,6 @@
 //! Handles the signals that interrupt a command, so that it can stop between steps.
 
+use convene_report::{Failure, Reason};
 use futures_util::FutureExt;
 use std::future::poll_fn;
 use std::task::Poll;
@@ -49,5 +50,20 @@ impl InterruptSignals {
     pub fn was_received(&mut self) -> bool {
         self.next().now_or_never();
         self.was_received
+    }
+}
+
+/// Runs a command. On Ctrl-C or SIGTERM, drops it and fails with `reason` and `message`.
+pub async fn until_signal<T>(
+    reason: Reason,
+    message: &str,
+    command: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let mut signals = InterruptSignals::catch_except_hangup();
+    tokio::select! {
+        // The command may report the signal itself, as a restore does during its upload.
+        biased;
+        result = command => result,
+        () = signals.next() => Err(Failure::new(reason, message)),
     }
 }

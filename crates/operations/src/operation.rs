@@ -4,11 +4,12 @@ use crate::output::say;
 use convene_cluster::collect::Collector;
 use convene_cluster::invocation::convene_command;
 use convene_cluster::model::View;
-use convene_cluster::signals::InterruptSignals;
+use convene_cluster::signals::until_signal;
 use convene_cluster::status;
 use convene_kubernetes::{self as kubernetes, Kube};
 use convene_report::terminal::print;
 use convene_report::{Code, Failure, Reason};
+use k8s_openapi::jiff::SignedDuration;
 use std::fmt::Display;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
@@ -17,6 +18,9 @@ use tokio::time::sleep;
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// How often to repeat the line of a wait whose cause has not changed.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
+/// How long the same command counts as a repetition of an earlier run. Later, it is probably about
+/// another incident.
+pub(crate) const REPEAT_PERIOD: SignedDuration = SignedDuration::from_hours(1);
 /// The name of the StatefulSet in convene's chart and kustomizations.
 const OWN_STATEFUL_SET: &str = "consul-server";
 
@@ -104,13 +108,7 @@ impl Operation {
 pub async fn until_interrupted(
     command: impl Future<Output = Result<Code, Failure>>,
 ) -> Result<Code, Failure> {
-    let mut signals = InterruptSignals::catch_except_hangup();
-    tokio::select! {
-        result = command => result,
-        () = signals.next() => Err(Failure::new(
-            Reason::OperationUnfinished,
-            "interrupted. A Job or a restart that has started keeps running. Run the same command \
-             again to continue",
-        )),
-    }
+    let message = "interrupted. A Job or a restart that has started keeps running. Run the same \
+                   command again to continue";
+    until_signal(Reason::OperationUnfinished, message, command).await
 }

@@ -12,7 +12,7 @@ pub use save::save;
 use convene_cluster::collect::Collector;
 use convene_cluster::invocation::{convene_command, export_token_command};
 use convene_cluster::model::{View, WriteAvailability};
-use convene_cluster::signals::InterruptSignals;
+use convene_cluster::signals::until_signal;
 use convene_cluster::transfer::Snapshot;
 use convene_consul::{self as consul, AgentClient};
 use convene_report::{Failure, Reason};
@@ -23,16 +23,8 @@ const WITHOUT_CLI: &str = "docs/backups.md#without-the-convene-cli";
 pub async fn until_interrupted<T>(
     command: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
-    let mut signals = InterruptSignals::catch_except_hangup();
-    tokio::select! {
-        // A restore that has started its upload reports the signal itself.
-        biased;
-        result = command => result,
-        () = signals.next() => Err(Failure::new(
-            Reason::SnapshotInterrupted,
-            "interrupted, so no snapshot was saved or restored",
-        )),
-    }
+    let message = "interrupted, so no snapshot was saved or restored";
+    until_signal(Reason::SnapshotInterrupted, message, command).await
 }
 
 fn no_server_responds(view: &View) -> Failure {

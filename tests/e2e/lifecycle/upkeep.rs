@@ -5,7 +5,6 @@ use super::{Disruption, Lifecycle};
 use crate::{backups, snapshot};
 use reqwest::Method;
 use serde_json::{Value, json};
-use std::iter::repeat_with;
 use std::thread::sleep;
 use std::time::Duration;
 use support::namespace::{SERVERS, TestNamespace, consul_upgrade};
@@ -13,8 +12,6 @@ use support::whole_state::Acls;
 
 /// The poll interval for checks that spawn processes.
 const POLL: Duration = Duration::from_secs(5);
-/// The maximum number of operations in a Consul transaction.
-const MAX_TRANSACTION_OPS: usize = 64;
 /// The limit on the size of a request in Consul 2.1, in bytes. Real snapshots are larger.
 const REQUEST_LIMIT: u64 = 512 * 1024;
 /// The Secrets whose tokens must be valid in Consul.
@@ -168,18 +165,8 @@ fn extra_key_count() -> usize {
 /// it.
 fn back_up(life: &Lifecycle) {
     let servers = &life.servers;
-    // Random values keep the compressed snapshot above `REQUEST_LIMIT`.
-    let mut random = fastrand::Rng::with_seed(0);
-    let mut set = |number| {
-        let value: String = repeat_with(|| random.alphanumeric()).take(200).collect();
-        json!({"KV": {"Verb": "set", "Key": format!("many/{number}"), "Value": value}})
-    };
-    for first in (0..extra_key_count()).step_by(MAX_TRANSACTION_OPS) {
-        let operations: Value = (first..extra_key_count().min(first + MAX_TRANSACTION_OPS))
-            .map(&mut set)
-            .collect();
-        servers.request_any(Method::PUT, "/v1/txn", &operations.to_string());
-    }
+    // These keep the compressed snapshot above `REQUEST_LIMIT`.
+    servers.store_many_keys(extra_key_count());
     servers.request_any(Method::PUT, "/v1/kv/app/last", "x");
     life.run("backups.md", "Back up", &[]);
     servers.request_any(Method::PUT, "/v1/kv/app/late", "x");

@@ -7,12 +7,15 @@ use crate::whole_state::{Acls, WholeState};
 use crate::writer::{Writer, Writes};
 use k8s_openapi::api::core::v1::Service;
 use reqwest::Method;
-use serde_json::Value;
+use serde_json::{Value, json};
+use std::iter::repeat_with;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::thread::sleep;
 use std::time::Duration;
 
+/// The maximum number of operations in a Consul transaction.
+const MAX_TRANSACTION_OPS: usize = 64;
 /// The timeout for requests to an agent.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -155,6 +158,23 @@ impl TestNamespace {
         self.until("the test data to be stored", || {
             WholeState::store(acls, self.agents().first()?)
         })
+    }
+
+    /// Stores `count` KV entries under `many/`. Their values are random, so that a snapshot of them
+    /// stays large when it is compressed.
+    #[track_caller]
+    pub fn store_many_keys(&self, count: usize) {
+        let mut random = fastrand::Rng::with_seed(0);
+        let mut set = |number: usize| {
+            let value: String = repeat_with(|| random.alphanumeric()).take(200).collect();
+            json!({"KV": {"Verb": "set", "Key": format!("many/{number}"), "Value": value}})
+        };
+        for first in (0..count).step_by(MAX_TRANSACTION_OPS) {
+            let operations: Value = (first..count.min(first + MAX_TRANSACTION_OPS))
+                .map(&mut set)
+                .collect();
+            self.request_any(Method::PUT, "/v1/txn", &operations.to_string());
+        }
     }
 
     /// Asserts that every server's local state contains all of `state`.

@@ -21,7 +21,7 @@ use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::Role;
 use k8s_openapi::api::storage::v1::StorageClass;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
 use serde::Deserialize;
@@ -174,11 +174,7 @@ impl Objects {
 
     /// The label selector of the server Pods, in `kubectl` syntax.
     pub fn selector(&self) -> String {
-        let labels = self.stateful_set().selector.match_labels.iter().flatten();
-        labels
-            .map(|(key, value)| format!("{key}={value}"))
-            .collect::<Vec<_>>()
-            .join(",")
+        format_selector(&self.stateful_set().selector)
     }
 
     /// Returns the names of the StatefulSet's `volumeClaimTemplates`.
@@ -300,6 +296,12 @@ impl Objects {
                 .all()
                 .any(MountedVolume::is_persistent)
     }
+}
+
+/// Formats a selector's `matchLabels` in `kubectl` syntax.
+pub fn format_selector(selector: &LabelSelector) -> String {
+    let labels = selector.match_labels.iter().flatten();
+    Vec::from_iter(labels.map(|(key, value)| format!("{key}={value}"))).join(",")
 }
 
 /// Returns the object with this name. `None` does not prove absence, since the list may be unknown.

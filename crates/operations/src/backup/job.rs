@@ -5,6 +5,7 @@ use super::template::{has_same_purpose, steps};
 use crate::operation::Operation;
 use crate::output::say;
 use convene_cluster::collect::redact::redact_output;
+use convene_cluster::model::objects::format_selector;
 use convene_kubernetes::{Error, Kube};
 use convene_report::{Failure, Reason};
 use k8s_openapi::api::batch::v1::Job;
@@ -170,15 +171,10 @@ fn failed(job: &str, problem: &str) -> Failure {
 
 /// Returns the Job's newest Pod. Its selector excludes the Pods of earlier Jobs of the same name.
 async fn pod_of(kube: &Kube, job: &Job) -> Result<Option<Pod>, Error> {
-    let Some(labels) = job
-        .spec
-        .as_ref()
-        .and_then(|it| it.selector.as_ref()?.match_labels.as_ref())
-    else {
+    let Some(selector) = job.spec.as_ref().and_then(|spec| spec.selector.as_ref()) else {
         return Ok(None);
     };
-    let selector = Vec::from_iter(labels.iter().map(|(key, value)| format!("{key}={value}")));
-    let pods = kube.list::<Pod>(&selector.join(","), "").await?;
+    let pods = kube.list::<Pod>(&format_selector(selector), "").await?;
     Ok(pods
         .into_iter()
         .max_by_key(|pod| pod.creation_timestamp().map(|time| time.0)))

@@ -3,12 +3,12 @@
 use super::job::{self, EndedJob, Output};
 use super::list::{BEFORE_RESTORE, Backup};
 use super::template::{self, FETCH_STEP, PREVIEW, RESTORE, has_same_purpose};
-use crate::operation::{Consent, Operation};
+use crate::operation::{Consent, Operation, REPEAT_PERIOD};
 use crate::output::{print_next_steps, say};
 use convene_report::terminal::print;
 use convene_report::{Advice, Code, Failure, Reason, advice, quoted};
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use serde_json::json;
 
@@ -17,9 +17,6 @@ const JOB: &str = "consul-restore-now";
 const SELECTOR: &str = "app.kubernetes.io/component=restore";
 /// The annotation of a restore Job whose result no command has shown yet.
 const UNREPORTED: &str = "convene.dev/unreported";
-/// How long after its start such a Job stands in for a new one. Later, the same command is probably
-/// about another incident.
-const RESUME_PERIOD: SignedDuration = SignedDuration::from_hours(1);
 
 #[derive(Debug, Clone, Copy)]
 pub struct RestoreRequest<'a> {
@@ -83,7 +80,7 @@ pub async fn restore(
 
 fn is_unreported(job: &Job, now: Timestamp) -> bool {
     job.annotations().contains_key(UNREPORTED)
-        && (job.creation_timestamp()).is_some_and(|time| now.duration_since(time.0) < RESUME_PERIOD)
+        && (job.creation_timestamp()).is_some_and(|time| now.duration_since(time.0) < REPEAT_PERIOD)
 }
 
 fn effect(request: RestoreRequest) -> String {

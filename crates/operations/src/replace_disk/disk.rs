@@ -1,17 +1,14 @@
 //! Derives from a server's Pod and PVCs how far the replacement of its disk has come.
 
+use crate::operation::REPEAT_PERIOD;
 use convene_cluster::model::{Server, View};
 use convene_kubernetes::pod::{is_ready, is_terminating, unmet_condition};
 use convene_kubernetes::{Error, Kube};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
-use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-
-/// How long after its last run an unfinished replacement is resumed. Later, the same command is
-/// probably about another incident.
-const RESUME_PERIOD: SignedDuration = SignedDuration::from_hours(1);
 
 /// The StatefulSet annotation of an unfinished replacement. It keeps a repeated command from
 /// deleting the new disk.
@@ -45,7 +42,7 @@ impl Record {
             .objects
             .label_or_annotation(&Self::annotation(server))?;
         let record: Self = serde_json::from_str(text).ok()?;
-        view.is_within(RESUME_PERIOD, record.at).then_some(record)
+        view.is_within(REPEAT_PERIOD, record.at).then_some(record)
     }
 
     pub fn new(disk: &Disk) -> Self {

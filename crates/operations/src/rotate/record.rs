@@ -5,12 +5,13 @@
 //! and their own Secrets. It has no label, so that an export of the Secrets cannot bring back a
 //! rotation that has ended.
 
+use crate::operation::REPEAT_PERIOD;
 use aws_lc_rs::digest::{SHA256, digest};
 use convene_kubernetes::{Error, Kube};
 use convene_report::{Failure, Reason};
 use data_encoding::HEXLOWER;
 use k8s_openapi::api::core::v1::ConfigMap;
-use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use k8s_openapi::jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -19,9 +20,6 @@ use std::collections::BTreeSet;
 const CONFIG_MAP: &str = "consul-rotations";
 /// The length of a fingerprint in hexadecimal digits.
 const FINGERPRINT_LENGTH: usize = 16;
-/// How long after its success the first call can be repeated with the same result. Later, the
-/// operator probably expects a new credential, and may have forgotten to retire the old one.
-const REPEAT_PERIOD: SignedDuration = SignedDuration::from_hours(1);
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Record {
@@ -50,6 +48,7 @@ impl Record {
         self.old.contains(&fingerprint(credential))
     }
 
+    /// Whether the operator probably expects a new credential, and has forgotten this rotation.
     pub fn is_too_old_to_repeat(&self) -> bool {
         self.added_at
             .is_some_and(|time| Timestamp::now().duration_since(time) > REPEAT_PERIOD)

@@ -100,12 +100,8 @@ pub async fn add_agent(rotation: &mut Rotation, name: &str) -> Result<Code, Fail
     rotation
         .request(async |api| api.verify_management_token(&management).await)
         .await?;
-    let leader = rotation
-        .request(async |api| api.get::<serde_json::Value>("/v1/agent/self").await)
-        .await?;
-    let version = leader
-        .pointer("/Config/Version")
-        .and_then(|it| Version::parse(it.as_str()?));
+    let agent = rotation.request(async |api| api.agent_self().await).await?;
+    let version = Version::parse(&agent.config.version);
     let token = secret::renew(rotation, credential, DnsToken::of(version)).await?;
     if !is_uuid(&token.0) {
         return Err(secret::ask_for_value(credential));
