@@ -10,7 +10,7 @@ pub use list::list;
 pub use restore::{RestoreRequest, restore};
 
 use crate::operation::Operation;
-use crate::output::say;
+use crate::output::print_prose;
 use convene_report::{Code, Failure};
 use job::Output;
 use template::{BACKUP, TEST_STEP};
@@ -30,8 +30,8 @@ pub async fn now(mut operation: Operation, image: Option<&str>) -> Result<Code, 
         .await?
         .result?;
     match image {
-        Some(image) => say(format!("The backup is stored, and {image} can restore it.")),
-        None => say("The backup is stored."),
+        Some(image) => print_prose(format!("The backup is stored, and {image} can restore it.")),
+        None => print_prose("The backup is stored."),
     }
     Ok(Code::Success)
 }

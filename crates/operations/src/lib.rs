@@ -1,7 +1,7 @@
 //! The commands for the routine jobs of an operator. They run on the operator's machine.
 //!
-//! Any of them can be interrupted. What it has begun is stored in Kubernetes, so that the same
-//! command, from any machine, finishes that work instead of beginning it again.
+//! Any of them can be interrupted. Its progress is stored in Kubernetes, so that the same
+//! command, from any machine, finishes that work instead of starting it again.
 
 pub mod backup;
 mod operation;

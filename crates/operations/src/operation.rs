@@ -1,6 +1,6 @@
 //! What `backup`, `replace-disk` and `rotate` share: the servers, the timeout and the waits.
 
-use crate::output::say;
+use crate::output::print_prose;
 use convene_cluster::collect::Collector;
 use convene_cluster::invocation::convene_command;
 use convene_cluster::model::View;
@@ -40,7 +40,7 @@ pub struct Operation {
     pub(crate) servers: View,
     started: Instant,
     timeout: Duration,
-    /// What the last line about a wait said, and when it was printed.
+    /// The last progress line, and when it was printed.
     last_wait: Option<(String, Instant)>,
 }
 
@@ -73,7 +73,7 @@ impl Operation {
         let is_known = (self.last_wait.as_ref())
             .is_some_and(|(last, at)| *last == what && at.elapsed() < REMINDER_INTERVAL);
         if !is_known {
-            say(format!("{seconds:>4} s  waiting for {what}"));
+            print_prose(format!("{seconds:>4} s  waiting for {what}"));
             self.last_wait = Some((what, Instant::now()));
         }
         sleep(POLL_INTERVAL).await;
@@ -104,7 +104,7 @@ impl Operation {
     }
 }
 
-/// Runs a command until it ends or the operator presses Ctrl-C.
+/// Runs a command until it returns or the operator presses Ctrl-C.
 pub async fn until_interrupted(
     command: impl Future<Output = Result<Code, Failure>>,
 ) -> Result<Code, Failure> {

@@ -5,8 +5,8 @@ use convene_report::{Advice, Code, Layout};
 use k8s_openapi::jiff::SignedDuration;
 use std::fmt::Display;
 
-/// Prints a sentence.
-pub fn say(text: impl Display) {
+/// Prints text, and wraps it on a terminal.
+pub fn print_prose(text: impl Display) {
     print(fitted(&text.to_string()));
 }
 
@@ -15,9 +15,9 @@ pub fn print_next_steps(steps: &Advice) {
     print(format!("\nNext steps:\n{steps}"));
 }
 
-/// Ends a command that has printed its plan and lacks `--yes`.
-pub fn ask_for_consent() -> Code {
-    say("\nNothing was changed. To go ahead, add --yes.");
+/// Prints the hint to add `--yes`, and returns the exit code of a dry run.
+pub fn stop_without_consent() -> Code {
+    print_prose("\nNothing was changed. To go ahead, add --yes.");
     Code::Negative
 }
 

@@ -5,7 +5,7 @@ mod disk;
 mod refusal;
 
 use crate::operation::{Consent, Operation};
-use crate::output::{ask_for_consent, print_next_steps, say};
+use crate::output::{print_next_steps, print_prose, stop_without_consent};
 use convene_cluster::model::{Server, View};
 use convene_cluster::status;
 use convene_kubernetes::pod::mounts_pvc;
@@ -60,14 +60,14 @@ pub async fn replace_disk(
     }
     print_plan(server, &deletions);
     if request.consent == Consent::Missing {
-        return Ok(ask_for_consent());
+        return Ok(stop_without_consent());
     }
     store_record(&operation, server, Some(&record)).await?;
     delete(&operation, &deletions).await?;
     wait_for_new_pod(&mut operation, pod, &claims, &record).await?;
     wait_for_vote(&mut operation, pod).await?;
     store_record(&operation, server, None).await?;
-    say(format!("{pod} has a new disk, and is a voter."));
+    print_prose(format!("{pod} has a new disk, and is a voter."));
     if view.objects.is_hashicorps_chart() {
         print_next_steps(&advice![
             "with ACLs, upgrade the release, whose Job gives the server a new agent token: see \
@@ -106,20 +106,22 @@ async fn require_quorum(operation: &mut Operation, first: &View, pod: &str) -> R
 fn print_plan(server: &Server, deletions: &Deletions) {
     print("\nPlan:");
     for claim in &deletions.claims {
-        say(format!(
+        print_prose(format!(
             "  Delete the PVC {}. Its data is lost, unless its volume has the reclaim policy Retain.",
             claim.name_any()
         ));
     }
     if deletions.pod.is_some() {
-        say(format!("  Delete the Pod {}.", server.name));
+        print_prose(format!("  Delete the Pod {}.", server.name));
     }
-    say(format!(
+    print_prose(format!(
         "  Wait until {} has copied the leader's data, and is a voter.",
         server.name
     ));
     if deletions.is_empty() {
-        say("The old disk was deleted earlier. To discard the new one too, add --start-over.");
+        print_prose(
+            "The old disk was deleted earlier. To discard the new one too, add --start-over.",
+        );
     }
 }
 
@@ -139,11 +141,11 @@ async fn store_record(
 async fn delete(operation: &Operation, deletions: &Deletions<'_>) -> Result<(), Failure> {
     for claim in &deletions.claims {
         operation.kube.delete(*claim).await?;
-        say(format!("Deleted the PVC {}.", claim.name_any()));
+        print_prose(format!("Deleted the PVC {}.", claim.name_any()));
     }
     if let Some(pod) = deletions.pod {
         operation.kube.delete(pod).await?;
-        say(format!("Deleted the Pod {}.", pod.name_any()));
+        print_prose(format!("Deleted the Pod {}.", pod.name_any()));
     }
     Ok(())
 }

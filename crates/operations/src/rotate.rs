@@ -1,7 +1,7 @@
 //! `convene rotate`: replaces a credential of convene's chart.
 //!
-//! A rotation first adds the new credential beside the old one. Copies of the old one can be on VMs
-//! or in other clusters, so only the operator can say when to retire it. Between these calls, a
+//! A rotation first adds the new credential alongside the old one, which may have copies on VMs
+//! or in other clusters, so only the operator can decide when to retire it. Between these calls, a
 //! record identifies the old credential.
 
 mod ca;
@@ -286,7 +286,7 @@ impl Rotation {
     }
 }
 
-/// Names the places that can have a copy of `object`, which convene cannot see.
+/// Names the places that can have a copy of `object`, which convene cannot check.
 fn update_copies(object: &str, users: &str) -> Advice {
     advice![
         format!(
@@ -312,8 +312,8 @@ fn out_of_order(rotation: &Rotation, problem: &str, words: &str) -> Failure {
     Failure::new(Reason::RotationOutOfOrder, message)
 }
 
-/// Asks the operator to change an object that convene did not generate, or that they have extended.
-fn ask_for_change(object: &str, change: &str) -> Failure {
+/// Returns the failure for an object that the user has provided or extended, and must change.
+fn user_must_change(object: &str, change: &str) -> Failure {
     let message = format!(
         "you have provided or extended the {object}, so convene does not change it. {change}, and \
          run this command again"

@@ -34,7 +34,7 @@ impl Credential<'_> {
         Ok(value.map(Secret))
     }
 
-    /// Whether convene created the Secret, and nobody has added an entry or a setting since.
+    /// Whether convene created the Secret, and no entry or setting has been added since.
     pub fn is_generated(self, secret: &StoredObject) -> bool {
         let Ok(Some(Secret(value))) = self.value(secret) else {
             return false;

@@ -27,8 +27,8 @@ pub async fn ensure(objects: &ObjectStore) -> Result<Option<String>, Error> {
     }))
 }
 
-/// Returns the gossip key that Consul would find in the Secret. Each entry is mounted as a config file,
-/// and Consul only loads `.json` and `.hcl` files.
+/// Returns the gossip key that Consul would find in the Secret. Each entry is mounted as a config
+/// file, and Consul only loads `.json` and `.hcl` files.
 pub fn key(entries: &ObjectData) -> Option<String> {
     let mut config = AgentConfig::default();
     for (name, text) in entries {

@@ -3,7 +3,7 @@
 use super::state::{JobState, step_state};
 use super::template::{has_same_purpose, steps};
 use crate::operation::Operation;
-use crate::output::say;
+use crate::output::print_prose;
 use convene_cluster::collect::redact::redact_output;
 use convene_cluster::model::objects::format_selector;
 use convene_kubernetes::{Error, Kube};
@@ -20,8 +20,8 @@ pub enum Output {
     Nothing,
 }
 
-/// A Job that has ended.
-pub struct EndedJob {
+/// A Job that has succeeded or failed.
+pub struct FinishedJob {
     pub result: Result<(), Failure>,
     pub log: JobLog,
 }
@@ -30,7 +30,7 @@ pub struct EndedJob {
 #[derive(Default)]
 pub struct JobLog {
     lines: BTreeMap<String, Vec<String>>,
-    /// The steps whose log was read after they had ended.
+    /// The steps whose log was read after they had exited.
     complete: BTreeSet<String>,
     last_error: Option<Error>,
 }
@@ -69,7 +69,7 @@ impl JobLog {
             for line in log.iter().skip(lines.len()) {
                 let line = redact_output(&line.text);
                 if output == Output::Log {
-                    say(format!("  {step}: {line}"));
+                    print_prose(format!("  {step}: {line}"));
                 }
                 lines.push(line);
             }
@@ -86,12 +86,12 @@ pub async fn start(operation: &mut Operation, job: &Job) -> Result<Job, Failure>
     let (kube, name) = (operation.kube.clone(), job.name_any());
     loop {
         if let Some(earlier) = kube.get::<Job>(&name).await? {
-            if !has_ended(&kube, &earlier).await? {
+            if !has_finished(&kube, &earlier).await? {
                 if has_same_purpose(&earlier, job) {
                     announce_running(&earlier);
                     return Ok(earlier);
                 }
-                say(format!("An earlier Job {name} has to end first."));
+                print_prose(format!("An earlier Job {name} has to finish first."));
                 if let Err(failure) = follow(operation, &earlier, Output::Nothing).await
                     && failure.reason != Reason::JobFailed
                 {
@@ -103,7 +103,7 @@ pub async fn start(operation: &mut Operation, job: &Job) -> Result<Job, Failure>
         if kube.write(job).await?
             && let Some(created) = kube.get::<Job>(&name).await?
         {
-            say(format!("Started the Job {name}."));
+            print_prose(format!("Started the Job {name}."));
             return Ok(created);
         }
         operation
@@ -114,24 +114,24 @@ pub async fn start(operation: &mut Operation, job: &Job) -> Result<Job, Failure>
 
 pub fn announce_running(job: &Job) {
     let since = job.creation_timestamp().map(|time| time.0);
-    say(format!(
+    print_prose(format!(
         "Following the Job {}, which was started at {}.",
         job.name_any(),
         since.unwrap_or_default()
     ));
 }
 
-pub async fn has_ended(kube: &Kube, job: &Job) -> Result<bool, Error> {
-    Ok(JobState::of(job, pod_of(kube, job).await?.as_ref()).has_ended())
+pub async fn has_finished(kube: &Kube, job: &Job) -> Result<bool, Error> {
+    Ok(JobState::of(job, pod_of(kube, job).await?.as_ref()).has_finished())
 }
 
-/// Waits until the Job has ended. Deletes a Job whose image is unavailable, because it would hold
-/// the backups' volume, and a restore could start when nobody expects it any more.
+/// Waits for the Job's result. Deletes a Job whose image is unavailable, because it would hold
+/// the backups' volume, and a restore could start unexpectedly, much later.
 pub async fn follow(
     operation: &mut Operation,
     job: &Job,
     output: Output,
-) -> Result<EndedJob, Failure> {
+) -> Result<FinishedJob, Failure> {
     let (kube, name) = (operation.kube.clone(), job.name_any());
     let mut log = JobLog::default();
     let result = loop {
@@ -160,9 +160,9 @@ pub async fn follow(
         }
     };
     if let Some(error) = &log.last_error {
-        say(format!("The Job's log is incomplete: {error}"));
+        print_prose(format!("The Job's log is incomplete: {error}"));
     }
-    Ok(EndedJob { result, log })
+    Ok(FinishedJob { result, log })
 }
 
 fn failed(job: &str, problem: &str) -> Failure {

@@ -3,7 +3,7 @@
 use super::job::{self, Output};
 use super::template::{self, FETCH_STEP, PREVIEW, steps};
 use crate::operation::Operation;
-use crate::output::{age, say};
+use crate::output::{age, print_prose};
 use convene_report::terminal::print;
 use convene_report::{Code, Failure};
 use k8s_openapi::jiff::Timestamp;
@@ -14,7 +14,7 @@ pub const BEFORE_RESTORE: &str = "before-restore/";
 const SCRIPT: &str = "set -e; . /scripts/lib.sh; backups; bucket lsf --files-only \
                       backup:before-restore >kept; sed 's|^|before-restore/|' kept";
 
-/// What a backup's name says about it.
+/// The metadata that is encoded in a backup's name.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Backup<'a> {
     pub name: &'a str,
@@ -54,18 +54,18 @@ pub async fn list(mut operation: Operation) -> Result<Code, Failure> {
         }
     }
     let job = job::start(&mut operation, &job).await?;
-    let ended = job::follow(&mut operation, &job, Output::Nothing).await?;
-    ended.result?;
+    let finished = job::follow(&mut operation, &job, Output::Nothing).await?;
+    finished.result?;
     let mut backups = Vec::new();
-    for line in ended.log.of_step(FETCH_STEP)? {
+    for line in finished.log.of_step(FETCH_STEP)? {
         match Backup::parse(line) {
             Some(backup) => backups.push(backup),
             None if line.is_empty() => {}
-            None => say(line),
+            None => print_prose(line),
         }
     }
     if backups.is_empty() {
-        say("There is no backup.");
+        print_prose("There is no backup.");
     } else {
         print(format!("\n{}", table(&backups, Timestamp::now())));
     }

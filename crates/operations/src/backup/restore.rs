@@ -1,10 +1,10 @@
 //! Previews or restores a backup, and never runs two restores at a time.
 
-use super::job::{self, EndedJob, Output};
+use super::job::{self, FinishedJob, Output};
 use super::list::{BEFORE_RESTORE, Backup};
 use super::template::{self, FETCH_STEP, PREVIEW, RESTORE, has_same_purpose};
 use crate::operation::{Consent, Operation, REPEAT_PERIOD};
-use crate::output::{print_next_steps, say};
+use crate::output::{print_next_steps, print_prose};
 use convene_report::terminal::print;
 use convene_report::{Advice, Code, Failure, Reason, advice, quoted};
 use k8s_openapi::api::batch::v1::Job;
@@ -20,7 +20,7 @@ const UNREPORTED: &str = "convene.dev/unreported";
 
 #[derive(Debug, Clone, Copy)]
 pub struct RestoreRequest<'a> {
-    /// The backup's name. Only a preview may lack it, and then uses the latest backup.
+    /// The backup's name. Optional for a preview, which defaults to the latest backup.
     pub backup: Option<&'a str>,
     /// Restores only the KV entries with this prefix.
     pub keys: Option<&'a str>,
@@ -46,7 +46,7 @@ pub async fn restore(
         if !template::is_from(&earlier, RESTORE) {
             continue;
         }
-        if !job::has_ended(&operation.kube, &earlier).await? {
+        if !job::has_finished(&operation.kube, &earlier).await? {
             job::announce_running(&earlier);
             if is_repeated(&earlier) {
                 return finish(&mut operation, &earlier, request).await;
@@ -58,8 +58,8 @@ pub async fn restore(
         }
     }
     if let Some(earlier) = unreported {
-        say(
-            "The restore of an interrupted command has ended. To restore once more, run this \
+        print_prose(
+            "The restore of an interrupted command has finished. To restore once more, run this \
              command again.",
         );
         job::announce_running(&earlier);
@@ -68,7 +68,7 @@ pub async fn restore(
     if request.consent == Consent::Missing {
         return preview(&mut operation, &job, request).await;
     }
-    say(format!(
+    print_prose(format!(
         "Plan: save the present data, and {}.",
         effect(request)
     ));
@@ -106,13 +106,13 @@ async fn preview(
     request: RestoreRequest<'_>,
 ) -> Result<Code, Failure> {
     let job = job::start(operation, job).await?;
-    let ended = job::follow(operation, &job, Output::Log).await?;
-    ended.result?;
+    let finished = job::follow(operation, &job, Output::Log).await?;
+    finished.result?;
     let backup = match request.backup {
         Some(backup) => backup,
         // `fetch.sh` has listed the backups, and fetched the last one.
         None => {
-            let mut lines = ended.log.of_step(FETCH_STEP)?.iter();
+            let mut lines = finished.log.of_step(FETCH_STEP)?.iter();
             lines
                 .rfind(|line| line.ends_with(".snap"))
                 .map_or("NAME", String::as_str)
@@ -122,7 +122,7 @@ async fn preview(
         backup: Some(backup),
         ..request
     };
-    say(format!(
+    print_prose(format!(
         "\nNothing was changed. To {}, run:",
         effect(request)
     ));
@@ -130,10 +130,10 @@ async fn preview(
     Ok(Code::Negative)
 }
 
-/// Follows a restore that this command did not ask for, and returns why the command ends there.
+/// Follows a restore that another command started, and returns the failure to exit with.
 async fn follow_other(operation: &mut Operation, job: &Job) -> Result<Failure, Failure> {
-    let ended = follow(operation, job).await?;
-    let result = match ended.result {
+    let finished = follow(operation, job).await?;
+    let result = match finished.result {
         Ok(()) => "It has succeeded".to_owned(),
         Err(failure) => format!("Since then, {failure}"),
     };
@@ -144,17 +144,17 @@ async fn follow_other(operation: &mut Operation, job: &Job) -> Result<Failure, F
     Ok(Failure::new(Reason::RestoreInProgress, message))
 }
 
-async fn follow(operation: &mut Operation, job: &Job) -> Result<EndedJob, Failure> {
-    let ended = job::follow(operation, job, Output::Log).await?;
+async fn follow(operation: &mut Operation, job: &Job) -> Result<FinishedJob, Failure> {
+    let finished = job::follow(operation, job, Output::Log).await?;
     if job.annotations().contains_key(UNREPORTED) {
         let patch = json!({"metadata": {"annotations": {UNREPORTED: null}}});
         if let Err(error) = operation.kube.patch::<Job>(&job.name_any(), &patch).await {
-            say(format!(
+            print_prose(format!(
                 "The next run may report this result again: {error}"
             ));
         }
     }
-    Ok(ended)
+    Ok(finished)
 }
 
 async fn finish(
@@ -162,10 +162,10 @@ async fn finish(
     job: &Job,
     request: RestoreRequest<'_>,
 ) -> Result<Code, Failure> {
-    let ended = follow(operation, job).await?;
-    ended.result?;
-    say(format!("Restored {}.", request.backup.unwrap_or_default()));
-    let lines = ended.log.of_step(FETCH_STEP).unwrap_or_default();
+    let finished = follow(operation, job).await?;
+    finished.result?;
+    print_prose(format!("Restored {}.", request.backup.unwrap_or_default()));
+    let lines = finished.log.of_step(FETCH_STEP).unwrap_or_default();
     let words = lines.iter().flat_map(|line| line.split(' '));
     let mut saved = words.filter_map(Backup::parse).map(|backup| backup.name);
     let mut steps = Vec::new();

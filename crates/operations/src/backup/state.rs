@@ -66,7 +66,7 @@ impl JobState {
         Self::Succeeded
     }
 
-    pub fn has_ended(&self) -> bool {
+    pub fn has_finished(&self) -> bool {
         matches!(self, Self::Succeeded | Self::Failed(_))
     }
 }

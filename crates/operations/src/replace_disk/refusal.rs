@@ -30,7 +30,7 @@ pub enum Refusal {
     },
 }
 
-/// Returns the server, and the names of the PVCs that hold its data and nobody else's.
+/// Returns the server, and the names of the PVCs that hold only its data.
 pub fn own_claims<'a>(
     view: &'a View,
     pod: &str,

@@ -6,9 +6,9 @@
 use super::pods::Stamp;
 use super::record::{Record, fingerprint};
 use super::rollout::restart_servers;
-use super::{Rotation, ask_for_change, out_of_order, update_copies};
+use super::{Rotation, out_of_order, update_copies, user_must_change};
 use crate::operation::Consent;
-use crate::output::{ask_for_consent, print_next_steps, say};
+use crate::output::{print_next_steps, print_prose, stop_without_consent};
 use convene_controllers::secrets::Error;
 use convene_controllers::secrets::ca::{self, CertificateAuthority, is_valid_for, split_bundle};
 use convene_controllers::secrets::certificates::{
@@ -106,7 +106,7 @@ pub async fn run(rotation: &mut Rotation, phase: CaPhase) -> Result<Code, Failur
         (CaPhase::Issue, Some(record)) => issue(rotation, &certificates, &record).await,
         (CaPhase::Retire, Some(record)) => retire(rotation, &certificates, &record).await,
         (CaPhase::Retire, None) if certificates.stamp().is_on_template(&rotation.view) => {
-            say("The last rotation is complete, so there is nothing to retire.");
+            print_prose("The last rotation is complete, so there is nothing to retire.");
             Ok(Code::Success)
         }
         (_, None) => Err(out_of_order(
@@ -155,14 +155,16 @@ async fn trust(
         rotation
             .finish_first_call(CA_CONFIG_MAP, "ca retire")
             .await?;
-        say("The rotation is past this phase, so nothing was changed. It ends with `ca retire`.");
+        print_prose(
+            "The rotation is past this phase, so nothing was changed. Its last phase is `ca retire`.",
+        );
         return Ok(Code::Success);
     }
     if certificates.is_generated() {
         add_new_ca(rotation, &mut certificates).await?;
     } else if !certificates.has_new_ca(record) {
         let change = format!("Append your new CA's certificate to the ConfigMap {CA_CONFIG_MAP}");
-        return Err(ask_for_change("CA or the server certificate", &change));
+        return Err(user_must_change("CA or the server certificate", &change));
     }
     let is_expired = certificates.has_expired_ca();
     if !is_expired {
@@ -175,12 +177,14 @@ async fn trust(
             .await?;
     }
     if is_expired {
-        say("The old CA has expired, so no server could rejoin after a restart. Go on with:");
+        print_prose(
+            "The old CA has expired, so no server could rejoin after a restart. Continue with:",
+        );
         let command = rotation.operation.command("rotate ca issue --force --yes");
         print(format!("  {command}"));
         return Ok(Code::Success);
     }
-    say("The servers trust the old CA and the new one.");
+    print_prose("The servers trust the old CA and the new one.");
     print_next_steps(&advice![
         rotation.restart_clients().await,
         update_copies(
@@ -210,7 +214,7 @@ async fn add_new_ca(rotation: &Rotation, certificates: &mut Certificates) -> Res
         }
     };
     if add_to_bundle(objects, &mut certificates.bundle, &new.certificate).await? {
-        say(format!(
+        print_prose(format!(
             "Added a new CA to the ConfigMap {CA_CONFIG_MAP}. Its key is in the Secret {NEXT_CA_SECRET}."
         ));
     }
@@ -237,12 +241,12 @@ async fn issue(
         if !is_expired {
             rotation.require_restarted_clients(record, None).await?;
         }
-        say(
+        print_prose(
             "Plan: replace the CA's key and the server certificate, and restart the servers. \
              Whatever does not trust the new CA can then no longer connect.",
         );
         if rotation.consent == Consent::Missing {
-            return Ok(ask_for_consent());
+            return Ok(stop_without_consent());
         }
         issue_certificate(rotation, certificates, record).await?;
         stamp = Certificates::read(rotation).await?.stamp();
@@ -257,7 +261,7 @@ async fn issue(
         rotation.operation.kube.delete(&next).await?;
     }
     restart_servers(rotation, &stamp).await?;
-    say("The servers have a certificate from the new CA. They still trust the old one.");
+    print_prose("The servers have a certificate from the new CA. They still trust the old one.");
     print_next_steps(&advice![
         "replace any other certificate from the old CA: in applications, on VMs, in other \
          namespaces and in other datacenters",
@@ -275,7 +279,7 @@ async fn issue_certificate(
     let objects = &rotation.objects;
     if !certificates.server.is_managed {
         let object = format!("Secret {SERVER_SECRET}");
-        return Err(ask_for_change(
+        return Err(user_must_change(
             &object,
             "Put a certificate from the new CA into it",
         ));
@@ -287,7 +291,7 @@ async fn issue_certificate(
     let new = certificate_in(next.as_ref().unwrap_or(&certificates.authority));
     if record.is_old(&split_bundle(&new.certificate).concat()) {
         let change = format!("Put the new CA's certificate and key into the Secret {CA_SECRET}");
-        return Err(ask_for_change("CA", &change));
+        return Err(user_must_change("CA", &change));
     }
     let (old, now) = (certificate_in(&certificates.server), SystemTime::now());
     let authority = CertificateAuthority::read(&new.certificate, &new.key).map_err(Error::from)?;
@@ -314,7 +318,7 @@ async fn issue_certificate(
     objects
         .update_secret(SERVER_SECRET, &certificates.server, &secret_data(&server))
         .await?;
-    say(format!(
+    print_prose(format!(
         "Stored a certificate from the new CA in the Secret {SERVER_SECRET}."
     ));
     Ok(())
@@ -339,18 +343,18 @@ async fn retire(
     if !old.is_empty() {
         rotation.require_ready()?;
         if !certificates.bundle.is_managed {
-            return Err(ask_for_change(
+            return Err(user_must_change(
                 &format!("ConfigMap {CA_CONFIG_MAP}"),
                 "Remove the old CA from it",
             ));
         }
-        say(format!(
+        print_prose(format!(
             "Plan: remove {} of the {} CAs from the ConfigMap {CA_CONFIG_MAP}, and restart the servers.",
             old.len(),
             old.len() + kept.len()
         ));
         if rotation.consent == Consent::Missing {
-            return Ok(ask_for_consent());
+            return Ok(stop_without_consent());
         }
         let data = ObjectData::from([(CA_BUNDLE_KEY.to_owned(), kept.concat())]);
         rotation
@@ -361,9 +365,9 @@ async fn retire(
     }
     restart_servers(rotation, &stamp).await?;
     Record::remove(&rotation.operation.kube, CA_CONFIG_MAP).await?;
-    say("The servers no longer trust the old CA.");
+    print_prose("The servers no longer trust the old CA.");
     if kept.len() > 1 {
-        say(format!(
+        print_prose(format!(
             "Besides the new CA, they trust {} more that you have added.",
             kept.len() - 1
         ));

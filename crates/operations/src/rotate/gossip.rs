@@ -3,7 +3,7 @@
 use super::record::Record;
 use super::{Rotation, out_of_order, secret, update_copies};
 use crate::operation::Consent;
-use crate::output::{ask_for_consent, print_next_steps, say};
+use crate::output::{print_next_steps, print_prose, stop_without_consent};
 use convene_consul::credentials::Secret;
 use convene_consul::http::keyring::KeyChange;
 use convene_consul::{AgentClient, Member};
@@ -23,7 +23,7 @@ pub async fn add(rotation: &mut Rotation) -> Result<Code, Failure> {
     let key = secret::renew(rotation, GossipKey, DnsToken::Omit).await?;
     install(rotation, &key).await?;
     secret::finish_first_call(rotation, GossipKey).await?;
-    say("They still accept the old key.");
+    print_prose("They still accept the old key.");
     let steps = advice![
         update_copies(
             &format!("Secret {}", GossipKey.secret_name()),
@@ -48,7 +48,7 @@ async fn install(rotation: &mut Rotation, key: &Secret) -> Result<(), Failure> {
         .decode(key.0.as_bytes())
         .is_ok_and(|key| KEY_LENGTHS.contains(&key.len()))
     {
-        return Err(secret::ask_for_value(GossipKey));
+        return Err(secret::user_must_set_value(GossipKey));
     }
     // Repeat both, because an agent that joins in between cannot use a key that it lacks.
     let install_and_use = async |api: &AgentClient| {
@@ -56,7 +56,7 @@ async fn install(rotation: &mut Rotation, key: &Secret) -> Result<(), Failure> {
         api.change_keyring(KeyChange::Use, key).await
     };
     rotation.request(install_and_use).await?;
-    say("All running agents encrypt with the key in the Secret.");
+    print_prose("All running agents encrypt with the key in the Secret.");
     Ok(())
 }
 
@@ -71,13 +71,13 @@ pub async fn retire(rotation: &mut Rotation) -> Result<Code, Failure> {
     keyring.installed.remove(&key.0);
     let missed = missed_agents(rotation).await?;
     if !keyring.installed.is_empty() {
-        say(
+        print_prose(
             "Plan: remove every gossip key but the one in the Secret from all running agents, also \
              in other datacenters.",
         );
         if rotation.consent == Consent::Missing {
             print_any(&missed);
-            return Ok(ask_for_consent());
+            return Ok(stop_without_consent());
         }
     }
     for old in keyring.installed.into_iter().map(Secret) {
@@ -86,7 +86,7 @@ pub async fn retire(rotation: &mut Rotation) -> Result<Code, Failure> {
             .await?;
     }
     Record::remove(&rotation.operation.kube, &GossipKey.secret_name()).await?;
-    say("All running agents accept only the key in the Secret.");
+    print_prose("All running agents accept only the key in the Secret.");
     print_any(&missed);
     Ok(Code::Success)
 }

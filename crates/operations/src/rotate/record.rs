@@ -1,9 +1,9 @@
 //! Remembers which credential a rotation replaces, from its first call to its last.
 //!
-//! Consul cannot tell that: a restore brings earlier tokens back, and a rotation by hand can leave
-//! a key behind. The records have a ConfigMap of their own, because users recreate the StatefulSet
-//! and their own Secrets. It has no label, so that an export of the Secrets cannot bring back a
-//! rotation that has ended.
+//! Consul's state is not enough: a restore brings earlier tokens back, and a manual rotation can
+//! leave a key behind. The records have a ConfigMap of their own, because users recreate the
+//! StatefulSet and their own Secrets. It has no label, so that an export of the Secrets cannot
+//! bring back a completed rotation.
 
 use crate::operation::REPEAT_PERIOD;
 use aws_lc_rs::digest::{SHA256, digest};

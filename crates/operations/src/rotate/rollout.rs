@@ -2,7 +2,7 @@
 
 use super::Rotation;
 use super::pods::{Stamp, is_rollout_manual, is_serving};
-use crate::output::say;
+use crate::output::print_prose;
 use convene_report::Failure;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
@@ -17,7 +17,7 @@ pub async fn restart_servers(rotation: &mut Rotation, stamp: &Stamp) -> Result<(
         let annotations = json!({&stamp.annotation: stamp.fingerprint});
         let patch = json!({"spec": {"template": {"metadata": {"annotations": annotations}}}});
         kube.patch::<StatefulSet>(&view.name, &patch).await?;
-        say("Restarting the servers, one at a time.");
+        print_prose("Restarting the servers, one at a time.");
     }
     // The restarts end the tunnels.
     rotation.api = None;

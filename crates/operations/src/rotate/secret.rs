@@ -1,8 +1,8 @@
 //! Gets a new gossip key or token into its Secret, once for each rotation.
 
 use super::record::Record;
-use super::{Rotation, ask_for_change, out_of_order};
-use crate::output::say;
+use super::{Rotation, out_of_order, user_must_change};
+use crate::output::print_prose;
 use convene_consul::credentials::Secret;
 use convene_controllers::secrets::credential::Credential;
 use convene_controllers::secrets::dns_token::DnsToken;
@@ -50,23 +50,23 @@ pub async fn renew(
         None => rotation.begin(&name, Record::new(&[&value.0])).await?,
     };
     if !record.is_old(&value.0) {
-        say(format!(
+        print_prose(format!(
             "The Secret {name} already has the new value of an unfinished rotation."
         ));
         return Ok(value);
     }
     rotation.require_ready()?;
     if !credential.is_generated(&secret) {
-        return Err(ask_for_value(credential));
+        return Err(user_must_set_value(credential));
     }
     credential
         .regenerate(&rotation.objects, &secret, dns_token)
         .await?;
-    say(format!("Stored a new value in the Secret {name}."));
+    print_prose(format!("Stored a new value in the Secret {name}."));
     Ok(read(rotation, credential).await?.1)
 }
 
-/// Ends the first call, once Consul and the servers have the new value.
+/// Records that Consul and the servers have the new value.
 pub async fn finish_first_call(
     rotation: &Rotation,
     credential: Credential<'_>,
@@ -77,13 +77,13 @@ pub async fn finish_first_call(
         .await
 }
 
-pub fn ask_for_value(credential: Credential) -> Failure {
+pub fn user_must_set_value(credential: Credential) -> Failure {
     let change = match credential {
         Credential::GossipKey => "Put a new key from `consul keygen` into its encrypt setting",
         Credential::ManagementToken => "Put a new UUID under its key `token`",
         Credential::AgentToken(_) => "Replace its token with a new UUID wherever it occurs",
     };
-    ask_for_change(&format!("Secret {}", credential.secret_name()), change)
+    user_must_change(&format!("Secret {}", credential.secret_name()), change)
 }
 
 /// Returns the value to keep, and the record unless no rotation is in progress. Fails unless its

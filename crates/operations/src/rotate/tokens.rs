@@ -5,7 +5,7 @@ use super::record::{Record, fingerprint};
 use super::rollout::restart_servers;
 use super::{CONTROLLER, Rotation, out_of_order, secret, update_copies};
 use crate::operation::Consent;
-use crate::output::{ask_for_consent, print_next_steps, say};
+use crate::output::{print_next_steps, print_prose, stop_without_consent};
 use convene_consul::credentials::Secret;
 use convene_consul::http::acl::ListedToken;
 use convene_consul::{Version, is_uuid};
@@ -47,14 +47,14 @@ pub async fn add_management(rotation: &mut Rotation) -> Result<Code, Failure> {
     let in_use = servers_management_token(rotation).await?;
     let token = secret::renew(rotation, ManagementToken, DnsToken::Omit).await?;
     if !is_uuid(&token.0) {
-        return Err(secret::ask_for_value(ManagementToken));
+        return Err(secret::user_must_set_value(ManagementToken));
     }
     if in_use != token.0
         && let Some(pod) = &rotation.view.objects.consul_secure_pod
     {
         // It would otherwise notice the change only within a minute.
         rotation.operation.kube.delete(pod).await?;
-        say(format!("Restarting {CONTROLLER}."));
+        print_prose(format!("Restarting {CONTROLLER}."));
     }
     while servers_management_token(rotation).await? != token.0 {
         let what = format!("{CONTROLLER} to give the token to Consul. If that hangs, read its log");
@@ -66,7 +66,9 @@ pub async fn add_management(rotation: &mut Rotation) -> Result<Code, Failure> {
         .request(async |api| api.verify_management_token(&token).await)
         .await?;
     secret::finish_first_call(rotation, ManagementToken).await?;
-    say("Consul and all servers have the new management token. The old one is still valid.");
+    print_prose(
+        "Consul and all servers have the new management token. The old one is still valid.",
+    );
     print_next_steps(&advice![
         update_copies(
             &format!("Secret {}", ManagementToken.secret_name()),
@@ -104,14 +106,14 @@ pub async fn add_agent(rotation: &mut Rotation, name: &str) -> Result<Code, Fail
     let version = Version::parse(&agent.config.version);
     let token = secret::renew(rotation, credential, DnsToken::of(version)).await?;
     if !is_uuid(&token.0) {
-        return Err(secret::ask_for_value(credential));
+        return Err(secret::user_must_set_value(credential));
     }
     rotation
         .request(async |api| acls::ensure_token(api, &management, name, &token).await)
         .await?;
     restart_servers_for(rotation, credential, &token).await?;
     secret::finish_first_call(rotation, credential).await?;
-    say("Consul has the new token. The old one is still valid.");
+    print_prose("Consul has the new token. The old one is still valid.");
     let (users, restart) = match name {
         SERVER => ("other servers", Advice::default()),
         "probe" => ("Prometheus", Advice::default()),
@@ -153,12 +155,12 @@ pub async fn retire(rotation: &mut Rotation, credential: Credential<'_>) -> Resu
                 .require_restarted_clients(record, Some(&name))
                 .await?;
         }
-        say(format!(
+        print_prose(format!(
             "Plan: delete the tokens with these accessor IDs: {}.",
             accessor_ids(&old)
         ));
         if rotation.consent == Consent::Missing {
-            return Ok(ask_for_consent());
+            return Ok(stop_without_consent());
         }
     }
     for token in &old {
@@ -168,12 +170,12 @@ pub async fn retire(rotation: &mut Rotation, credential: Credential<'_>) -> Resu
         {
             // Consul denies the deletion of a token that is gone, as after a lost response.
             Err(failure) if is_listed(rotation, token).await? => return Err(failure),
-            _ => say(format!("Deleted the token {}.", token.accessor_id)),
+            _ => print_prose(format!("Deleted the token {}.", token.accessor_id)),
         }
     }
     Record::remove(&rotation.operation.kube, &name).await?;
     if old.is_empty() {
-        say("No rotation has left a token to delete.");
+        print_prose("No rotation has left a token to delete.");
     }
     if !kept.is_empty() {
         let message = format!(
@@ -185,7 +187,7 @@ pub async fn retire(rotation: &mut Rotation, credential: Credential<'_>) -> Resu
         if record.is_none() {
             return Err(Failure::new(Reason::RotationOutOfOrder, message));
         }
-        say(format!("Note that {message}."));
+        print_prose(format!("Note that {message}."));
     }
     Ok(Code::Success)
 }

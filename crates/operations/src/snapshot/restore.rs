@@ -113,7 +113,7 @@ pub async fn preview_restore(
     Ok(())
 }
 
-/// Says when and on which servers a snapshot was taken.
+/// Describes when and on which servers a snapshot was taken.
 fn provenance(snapshot: &Snapshot, origin: Origin, now: Timestamp) -> String {
     let time = snapshot.taken.map_or_else(
         || "an unknown time".to_owned(),
