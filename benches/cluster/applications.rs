@@ -3,6 +3,7 @@
 
 use crate::agents::{ClientForm, start_client_agent};
 use crate::client::{Requests, send_during};
+use crate::lookups::DNS_PORT;
 use crate::vault::{self, Vault, VaultImpact};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -83,9 +84,13 @@ pub fn observe(all: &[Applications], disturb: &mut dyn FnMut()) -> BTreeMap<Rout
 /// survives a reinstallation.
 fn create_service(servers: &TestNamespace) -> IpAddr {
     let (label, value) = servers.selector.split_once('=').unwrap();
+    let ports = json!([
+        {"name": "http", "port": 8500},
+        {"name": "dns", "port": DNS_PORT, "protocol": "UDP"},
+    ]);
     let service = json!({
         "apiVersion": "v1", "kind": "Service", "metadata": {"name": "applications"},
-        "spec": {"selector": {label: value}, "ports": [{"port": 8500}]},
+        "spec": {"selector": {label: value}, "ports": ports},
     });
     servers.apply_manifest(&service.to_string());
     address(&servers.get("service applications")[0]).unwrap()

@@ -17,6 +17,7 @@ mod agents;
 mod answers;
 mod applications;
 mod client;
+mod lookups;
 mod report;
 mod scenario;
 mod vault;
@@ -155,7 +156,7 @@ fn measure(
         servers.wait_for_cluster(SERVERS);
         return (started.elapsed().as_secs_f64(), None);
     }
-    let (mut result, mut observed) = (None, None);
+    let (mut result, mut observed, mut failed_lookups) = (None, None, 0);
     let service = applications.iter().find(|it| it.route == Route::Service);
     let (service, moving_client) = (service.unwrap().consul, clients.moving.as_ref());
     // The quiet clients also write during the reader's aftermath, because a dead connection can
@@ -167,9 +168,11 @@ fn measure(
             moving_client,
             || {
                 applications::observe(applications, &mut || {
-                    result = Some(locks::hold_during(servers, || {
-                        servers.disturb(SERVERS, || disturb(servers, manifest, row))
-                    }));
+                    failed_lookups = lookups::count_failures(service.ip(), || {
+                        result = Some(locks::hold_during(servers, || {
+                            servers.disturb(SERVERS, || disturb(servers, manifest, row))
+                        }));
+                    });
                 })
             },
         ));
@@ -183,6 +186,7 @@ fn measure(
             locks,
             routes,
             quiet_failures: (!clients.quiet.is_empty()).then_some(quiet_failures),
+            failed_lookups,
             wrong_answers,
         }),
     )

@@ -17,7 +17,7 @@ use support::writer::Writes;
 /// The target for the longest write pause during graceful shutdowns.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// The setups to compare. Those based on `deploy/server` have targets.
-pub const SETUPS: [(&str, Option<Pace>); 11] = [
+pub const SETUPS: [(&str, Option<Pace>); 12] = [
     ("convene", Some(Pace::NearPlain)),
     ("init-container", Some(Pace::Fixed)),
     (LOCKS, Some(Pace::NearPlain)),
@@ -25,16 +25,21 @@ pub const SETUPS: [(&str, Option<Pace>); 11] = [
     ("init-container-selector", None),
     ("entrypoint-injected", None),
     ("init-container-injected", None),
-    ("pod-ips", None),
+    (POD_IPS, None),
+    (POD_SERVICES, None),
     (PLAIN_SERVICES, None),
     (CHART_SHAPED, None),
-    ("chart-shaped-fast", None),
+    (CHART_SHAPED_FAST, None),
 ];
 
 /// The setups whose servers get new addresses after a kill. They must beat [`CHART_SHAPED`].
 const EXAMPLES: [&str; 2] = ["entrypoint-dns", "init-container-selector"];
 pub const LOCKS: &str = "locks";
 const CHART_SHAPED: &str = "chart-shaped";
+const CHART_SHAPED_FAST: &str = "chart-shaped-fast";
+/// [`CHART_SHAPED_FAST`] with convene, without and with per-Pod Services.
+const POD_IPS: &str = "pod-ips";
+const POD_SERVICES: &str = "pod-services";
 /// The fastest setup without convene, and the baseline for a rollout of `deploy/server`.
 const PLAIN_SERVICES: &str = "plain-services";
 /// The targets for a rollout of `deploy/server`: its duration relative to [`PLAIN_SERVICES`], and
@@ -63,7 +68,7 @@ pub enum Pace {
 type Figure = fn(&Summary) -> Option<String>;
 
 /// The tables to print, by title.
-const TABLES: [(&str, Figure); 14] = [
+const TABLES: [(&str, Figure); 15] = [
     ("seconds until all are Ready voters", |summary| {
         Some(summary.seconds.to_string())
     }),
@@ -101,6 +106,9 @@ const TABLES: [(&str, Figure); 14] = [
     ("failed requests through all writing clients", |summary| {
         Some(format!("{:.0}", summary.client_failures?))
     }),
+    ("failed DNS lookups through the Service", |summary| {
+        Some(format!("{:.0}", summary.failed_lookups?))
+    }),
     ("wrong answers at the servers", |summary| {
         summary.wrong_answers(|it| Some(it.at_servers))
     }),
@@ -117,9 +125,7 @@ type RouteFigure = fn(&RouteImpact) -> Option<f64>;
 
 /// The tables to print for each route: the title, the decimal places and the figure.
 const ROUTE_TABLES: [(&str, usize, RouteFigure); 4] = [
-    ("failed requests", 0, |impact| {
-        Some(impact.requests.failed as f64)
-    }),
+    ("failed requests", 0, failed_requests),
     ("longest stall in seconds", 1, |impact| {
         Some(impact.requests.longest_stall.as_secs_f64())
     }),
@@ -128,6 +134,10 @@ const ROUTE_TABLES: [(&str, usize, RouteFigure); 4] = [
         Some(impact.vault?.requests.unavailable.as_secs_f64())
     }),
 ];
+
+fn failed_requests(impact: &RouteImpact) -> Option<f64> {
+    Some(impact.requests.failed as f64)
+}
 
 fn vault_step_downs(impact: &RouteImpact) -> Option<f64> {
     Some(impact.vault?.step_downs as f64)
@@ -151,6 +161,7 @@ pub struct Impact {
     pub routes: BTreeMap<Route, RouteImpact>,
     /// The failed writes of all quiet clients. `None` if the setup has no client agents.
     pub quiet_failures: Option<usize>,
+    pub failed_lookups: usize,
     pub wrong_answers: WrongAnswers,
 }
 
@@ -172,6 +183,7 @@ struct Summary {
     lost_writes: usize,
     quiet_failures: Option<Spread>,
     client_failures: Option<Spread>,
+    failed_lookups: Option<Spread>,
     wrong_answers: Vec<WrongAnswers>,
     routes: Vec<(Route, RouteImpact)>,
     locks: [LostSessions; 2],
@@ -234,6 +246,9 @@ pub fn missed_targets(runs: &[ClusterRun]) -> Vec<String> {
             if (row, setup) == (ClusterScenario::RollingRestart, "convene") {
                 targets.extend(summary.missed_in_rollout(baseline.as_ref()));
             }
+            if (row, setup) == (ClusterScenario::RollingRestart, POD_SERVICES) {
+                targets.extend(summary.missed_with_services(|it| Summary::new(runs, row, it)));
+            }
             let is_rollout = matches!(
                 row,
                 ClusterScenario::RollingRestart | ClusterScenario::SlowRestart
@@ -288,6 +303,7 @@ impl Summary {
             client_failures: Spread::of(
                 impact().filter_map(|it| Some(it.client_failures()? as f64)),
             ),
+            failed_lookups: Spread::of(impact().map(|it| it.failed_lookups as f64)),
             wrong_answers: impact().map(|impact| impact.wrong_answers).collect(),
             locks: [0, 1].map(|kind| impact().map(|impact| impact.locks[kind]).sum()),
         })
@@ -324,6 +340,33 @@ impl Summary {
             missed.push(format!("no write pause over {MAX_ROLLOUT_PAUSE_S} s"));
         }
         missed
+    }
+
+    /// Returns the rollout targets that [`POD_SERVICES`] missed, relative to each other setup that
+    /// was measured.
+    fn missed_with_services(&self, other: impl Fn(&str) -> Option<Self>) -> Vec<String> {
+        let mut missed = Vec::new();
+        if self.fewest_voters < Some(SERVERS) {
+            missed.push(format!("never fewer than {SERVERS} voters"));
+        }
+        for (setup, ratio) in [(CHART_SHAPED_FAST, 0.5), ("convene", 1.25)] {
+            if other(setup).is_some_and(|it| self.seconds.median > ratio * it.seconds.median) {
+                missed.push(format!("at most {ratio} times as long as {setup}"));
+            }
+        }
+        if other(POD_IPS).is_some_and(|it| self.service_failures() > it.service_failures()) {
+            missed.push(format!(
+                "no more failures through the Service than {POD_IPS}"
+            ));
+        }
+        missed
+    }
+
+    /// Returns the median of failed requests plus that of failed DNS lookups.
+    fn service_failures(&self) -> f64 {
+        let requests = self.on_route(Route::Service, failed_requests);
+        let spreads = [requests, self.failed_lookups].into_iter().flatten();
+        spreads.map(|it| it.median).sum()
     }
 
     /// Returns the target that an example missed relative to plain Consul, if any.

@@ -21,7 +21,7 @@ const INIT_CONTAINER: &str = "deploy/examples/init-container-selector.yaml";
 const CHART_SHAPED_FAST: &str = "benches/chart-shaped-fast";
 const OWN_STATEFUL_SET: &str = "benches/own-statefulset.yaml";
 
-const SETUPS: [BenchSetup; 13] = [
+const SETUPS: [BenchSetup; 14] = [
     BenchSetup::from_deploy_server("convene", &[]),
     BenchSetup::from_deploy_server("fast-failover", &["fast-failover"]),
     BenchSetup::from_deploy_server("init-container", &["init-container"]),
@@ -39,6 +39,7 @@ const SETUPS: [BenchSetup; 13] = [
     BenchSetup::from_manifest("chart-shaped", "benches/chart-shaped.yaml"),
     BenchSetup::from_manifest("chart-shaped-fast", CHART_SHAPED_FAST),
     BenchSetup::injected("pod-ips", CHART_SHAPED_FAST, "--pod-services=false"),
+    BenchSetup::injected("pod-services", CHART_SHAPED_FAST, "--pod-services=true"),
 ];
 
 /// Returns the named setups, narrowed down by `CONVENE_BENCH_SIDES` if it is set.
