@@ -18,16 +18,18 @@ const MANIFEST: &str = include_str!("hashicorp_chart.yaml");
 const SECRETS: &str = r#"
 kubectl create secret generic consul-gossip-encryption-key --from-literal=key=pXoaLOJmaSWyGqaGcbFhyEqxxlMF7r5C2R1vLD2xI4o=
 consul tls ca create && consul tls cert create -server
-kubectl create secret generic consul-server-cert --from-file=ca.crt=consul-agent-ca.pem \
+kubectl create secret generic consul-ca-cert --from-file=tls.crt=consul-agent-ca.pem
+kubectl create secret generic consul-server-cert \
   --from-file=tls.crt=dc1-server-consul-0.pem --from-file=tls.key=dc1-server-consul-0-key.pem
 "#;
 
 /// Creates the config for ACLs, TLS and an HTTPS-only API.
-const SECURE_CONFIG: &str = r#"kubectl create configmap consul-secure --from-literal=address=https://localhost:8501 --from-literal=authority=/consul/tls/ca.crt --from-literal=secure.json='{
-  "acl": {"enabled": true, "default_policy": "deny", "enable_token_persistence": true},
+const SECURE_CONFIG: &str = r#"kubectl create configmap consul-secure --from-literal=address=https://localhost:8501 --from-literal=authority=/consul/tls/ca/tls.crt --from-literal=secure.json='{
+  "acl": {"enabled": true, "default_policy": "deny", "down_policy": "extend-cache", "enable_token_persistence": true},
   "ports": {"http": -1, "https": 8501, "grpc": -1, "grpc_tls": 8502},
   "tls": {
-    "defaults": {"ca_file": "/consul/tls/ca.crt", "cert_file": "/consul/tls/tls.crt", "key_file": "/consul/tls/tls.key", "verify_outgoing": true},
+    "defaults": {"ca_file": "/consul/tls/ca/tls.crt", "cert_file": "/consul/tls/server/tls.crt", "key_file": "/consul/tls/server/tls.key", "verify_outgoing": true},
+    "grpc": {"verify_incoming": false},
     "internal_rpc": {"verify_incoming": true, "verify_server_hostname": true}
   }
 }'"#;

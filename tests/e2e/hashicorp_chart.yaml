@@ -1,6 +1,7 @@
 # Test servers with the same names, labels, ports, probe, limits and command as those of HashiCorp's
-# Helm chart. The Secrets and the ConfigMap for gossip encryption, TLS and ACLs are optional, so
-# this manifest works with or without them.
+# Helm chart 2.1.1. The Secrets and the ConfigMap for gossip encryption, TLS and ACLs are optional,
+# so this manifest works with or without them. It lacks the chart's Jobs and controllers, and the
+# setting feature_gates, which only Consul 2 accepts.
 apiVersion: v1
 kind: ServiceAccount
 metadata: {name: consul-server}
@@ -13,15 +14,34 @@ spec:
   publishNotReadyAddresses: true
   selector: {app: consul, release: consul, component: server}
   ports:
+    - {name: server, port: 8300}
+    - {name: serflan-tcp, port: 8301}
+    - {name: serflan-udp, port: 8301, protocol: UDP}
+    - {name: serfwan-tcp, port: 8302}
+    - {name: serfwan-udp, port: 8302, protocol: UDP}
     - {name: http, port: 8500}
+    - {name: https, port: 8501}
     - {name: grpc, port: 8502}
+    - {name: dns-tcp, port: 8600, targetPort: dns-tcp}
+    - {name: dns-udp, port: 8600, targetPort: dns-udp, protocol: UDP}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: consul-ui}
+spec:
+  selector: {app: consul, release: consul, component: server}
+  ports:
+    - {name: http, port: 80, targetPort: 8500}
+    - {name: https, port: 443, targetPort: 8501}
 ---
 apiVersion: v1
 kind: Service
 metadata: {name: consul-dns}
 spec:
   selector: {app: consul, release: consul, hasDNS: "true"}
-  ports: [{name: dns, port: 53, targetPort: 8600, protocol: UDP}]
+  ports:
+    - {name: dns-tcp, port: 53, targetPort: dns-tcp}
+    - {name: dns-udp, port: 53, targetPort: dns-udp, protocol: UDP}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -38,10 +58,19 @@ data:
     {
       "server": true, "bootstrap_expect": 3, "retry_join": ["consul-server.NAMESPACE.svc:8301"],
       "bind_addr": "0.0.0.0", "client_addr": "0.0.0.0", "data_dir": "/consul/data", "datacenter": "dc1",
-      "leave_on_terminate": true, "autopilot": {"min_quorum": 2}, "connect": {"enabled": true},
+      "leave_on_terminate": true, "autopilot": {"min_quorum": 2, "disable_upgrade_migration": true},
+      "connect": {"enabled": true}, "enable_central_service_config": true, "ui_config": {"enabled": true},
       "limits": {"request_limits": {"mode": "disabled", "read_rate": -1, "write_rate": -1}},
       "ports": {"grpc": 8502, "grpc_tls": -1, "serf_lan": 8301}
     }
+---
+# The value server.extraConfig, which the start script copies.
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: consul-server-tmp-extra-config}
+data:
+  extra-from-values.json: |
+    {"log_level": "INFO"}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -55,11 +84,13 @@ spec:
   replicas: 3
   selector: {matchLabels: {app: consul, chart: consul-helm, release: consul, component: server, hasDNS: "true"}}
   template:
-    metadata: {labels: *labels, annotations: {update: UPDATE}}
+    metadata:
+      labels: *labels
+      annotations: {update: UPDATE, consul.hashicorp.com/connect-inject: "false", consul.hashicorp.com/mesh-inject: "false"}
     spec:
       serviceAccountName: consul-server
       terminationGracePeriodSeconds: 30
-      securityContext: {runAsNonRoot: true, runAsUser: 100, runAsGroup: 1000, fsGroup: 1000, seccompProfile: {type: RuntimeDefault}}
+      securityContext: {runAsNonRoot: true, runAsUser: 100, runAsGroup: 1000, fsGroup: 1000}
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -73,7 +104,13 @@ spec:
           command: [/usr/local/bin/docker-entrypoint.sh, version]
           # Otherwise the image's entrypoint runs su-exec, which requires root.
           env: [{name: CONSUL_DISABLE_PERM_MGMT, value: "true"}]
-          securityContext: &restricted {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
+          securityContext: &restricted
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+            readOnlyRootFilesystem: true
+            runAsNonRoot: true
+            runAsUser: 100
+            seccompProfile: {type: RuntimeDefault}
       containers:
         - name: consul
           image: IMAGE
@@ -81,7 +118,8 @@ spec:
             - /bin/sh
             - -ec
             - |
-              echo '{"log_level": "INFO"}' >/consul/extra-config/extra.json
+              cp /consul/tmp/extra-config/extra-from-values.json /consul/extra-config/
+              sed -i "s/HOST_IP/$HOST_IP/g; s/POD_IP/$POD_IP/g; s/HOSTNAME/$HOSTNAME/g" /consul/extra-config/extra-from-values.json
               exec /usr/local/bin/docker-entrypoint.sh consul agent -advertise="$ADVERTISE_IP" -config-dir=/consul/config \
                 ${GOSSIP_KEY:+-encrypt="$GOSSIP_KEY"} -config-dir=/consul/extra-config
           env:
@@ -96,7 +134,12 @@ spec:
             - {name: server, containerPort: 8300}
             - {name: serflan-tcp, containerPort: 8301}
             - {name: serflan-udp, containerPort: 8301, protocol: UDP}
+            - {name: serfwan-tcp, containerPort: 8302}
+            - {name: serfwan-udp, containerPort: 8302, protocol: UDP}
+            - {name: http, containerPort: 8500}
+            - {name: https, containerPort: 8501}
             - {name: grpc, containerPort: 8502}
+            - {name: dns-tcp, containerPort: 8600}
             - {name: dns-udp, containerPort: 8600, protocol: UDP}
           readinessProbe:
             exec:
@@ -115,12 +158,16 @@ spec:
             - {name: data-NAMESPACE, mountPath: /consul/data}
             - {name: config, mountPath: /consul/config}
             - {name: extra-config, mountPath: /consul/extra-config}
-            - {name: certificates, mountPath: /consul/tls, readOnly: true}
+            - {name: tmp-extra-config, mountPath: /consul/tmp/extra-config}
+            - {name: consul-ca-cert, mountPath: /consul/tls/ca/, readOnly: true}
+            - {name: consul-server-cert, mountPath: /consul/tls/server, readOnly: true}
             - {name: tmp, mountPath: /tmp}
       volumes:
         - name: config
           projected: {sources: [{configMap: {name: consul-server-config}}, {configMap: {name: consul-secure, optional: true}}]}
-        - {name: certificates, secret: {secretName: consul-server-cert, optional: true}}
+        - {name: tmp-extra-config, configMap: {name: consul-server-tmp-extra-config}}
+        - {name: consul-ca-cert, secret: {secretName: consul-ca-cert, optional: true}}
+        - {name: consul-server-cert, secret: {secretName: consul-server-cert, optional: true}}
         - {name: extra-config, emptyDir: {}}
         - {name: tmp, emptyDir: {}}
   volumeClaimTemplates:
