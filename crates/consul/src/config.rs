@@ -80,6 +80,7 @@ const USED_SETTINGS: &[&str] = &[
     "log_json",
     "node_id",
     "node_name",
+    "peering",
     "performance",
     "ports",
     "raft_logstore",

@@ -11,7 +11,7 @@ use crate::documents::{Manifest, Position};
 use crate::objects::{shared_name, update_generated};
 use crate::plan::Plan;
 use crate::plan::binary::{BINARY_VOLUME, Binary, MOUNT_PATH};
-use crate::read::{INIT_CONTAINER, POD_SERVICES};
+use crate::read::{INIT_CONTAINER, INJECT_FLAGS, POD_SERVICES};
 use crate::values::{
     add_if_missing, command_line, items, items_mut, name, object_at, push, remove, upsert,
 };
@@ -96,6 +96,9 @@ fn record_choices(plan: &Plan, set: &mut Value) {
     }
     if plan.init_container.is_some() {
         object_at(set, &ANNOTATIONS)[INIT_CONTAINER] = json!("true");
+    }
+    if let Some(flags) = &plan.recorded_flags {
+        object_at(set, &ANNOTATIONS)[INJECT_FLAGS] = json!(flags);
     }
 }
 

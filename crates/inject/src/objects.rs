@@ -19,6 +19,8 @@ const KEEP_ANNOTATIONS: [(&str, &str); 2] = [
 /// The annotation with Argo CD's comma-separated options, and the option against pruning.
 const ARGO_OPTIONS: &str = "argocd.argoproj.io/sync-options";
 const ARGO_KEEP: &str = "Prune=false";
+/// The annotation that keeps HashiCorp's sync-catalog from registering a Service in Consul.
+const SERVICE_SYNC: &str = "consul.hashicorp.com/service-sync";
 
 /// Builds the objects for one StatefulSet.
 pub struct ObjectBuilder<'a> {
@@ -132,6 +134,7 @@ impl ObjectBuilder<'_> {
             labels[POD_NAME_LABEL] = json!(pod);
             labels[REACHABLE] = json!("true");
             service["spec"]["ports"] = json!(self.ports);
+            exclude_from_catalog_sync(&mut service);
             service
         })
     }
@@ -193,6 +196,13 @@ fn protect_from_pruning(object: &mut Value) {
     }
 }
 
+fn exclude_from_catalog_sync(service: &mut Value) {
+    let annotations = object_at(service, &["metadata", "annotations"]);
+    if annotations[SERVICE_SYNC].is_null() {
+        annotations[SERVICE_SYNC] = json!("false");
+    }
+}
+
 /// Updates an object that an earlier run generated. Returns whether it changed.
 pub fn update_generated(object: &mut Value, wanted: &Value) -> bool {
     let before = object.clone();
@@ -200,6 +210,9 @@ pub fn update_generated(object: &mut Value, wanted: &Value) -> bool {
         add_missing_labels(object, &wanted["metadata"]["labels"]);
     }
     protect_from_pruning(object);
+    if is_generated(object) && object["kind"] == "Service" {
+        exclude_from_catalog_sync(object);
+    }
     // Leave a load balancer alone, since any added ports would be exposed outside the cluster.
     if object["spec"]["type"] == "LoadBalancer" {
         return before != *object;

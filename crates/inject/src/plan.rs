@@ -7,7 +7,9 @@ mod companions;
 mod failover;
 pub mod init_container;
 mod read_limit;
+mod recorded_flags;
 mod remarks;
+mod service_warnings;
 mod services;
 pub mod token;
 
@@ -29,6 +31,7 @@ use convene_pod::{Form, Image};
 use convene_report::{Failure, Reason};
 use failover::FastFailover;
 use init_container::InitContainer;
+use recorded_flags::InEffect;
 use serde_json::Value;
 use services::NoServices;
 use token::Token;
@@ -62,6 +65,8 @@ pub struct Plan {
     pub loses_default_token: bool,
     /// Whether later runs must add no per-Pod Services either.
     pub declines_services: bool,
+    /// The flags to record for the next upgrade. Set only for HashiCorp's chart.
+    pub recorded_flags: Option<String>,
     /// Whether to turn the read limit off, because a seed script rules it out.
     pub disables_read_limit: bool,
     /// The headless Service for which a start script may wait.
@@ -121,7 +126,13 @@ impl Plan {
         let service = servers.objects.spec.service_name.clone();
         let builder = companions::builder(servers, &account);
         let failover = FastFailover::new(servers, options, form);
-        let mut warnings = remarks::warnings(servers, &placement, &account, has_services);
+        let mut warnings = remarks::warnings(servers, &placement, &account);
+        warnings.extend(service_warnings::warnings(
+            servers,
+            options,
+            form,
+            has_services,
+        ));
         warnings.extend(failover.warning());
         warnings.extend(read_limit::warning(servers, form, has_services));
         let mut steps = remarks::steps(servers, has_services);
@@ -130,6 +141,14 @@ impl Plan {
         notes.extend(failover.note(servers));
         let seed_container = read_limit::container_to_protect(agent, form);
         notes.extend(seed_container.map(read_limit::disabled_note));
+        let choices = InEffect {
+            has_services,
+            has_fast_failover: failover == FastFailover::On,
+            has_init_container: generates_init_container,
+        };
+        let recorded_flags = servers
+            .is_hashicorps_chart()
+            .then(|| recorded_flags::list(servers, options, image, choices));
         Ok(Self {
             container_index: servers.container_index,
             form,
@@ -143,6 +162,7 @@ impl Plan {
             selector: servers.selector(),
             loses_default_token: loses_default_token(servers),
             declines_services: no_services.is_some_and(|it| it.must_be_recorded()),
+            recorded_flags,
             disables_read_limit: seed_container.is_some(),
             awaited_service: service.filter(|name| may_wait_for_dns(agent, name)),
             joined_services: services_that_peers_need(servers, joins),

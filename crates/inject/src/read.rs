@@ -27,6 +27,8 @@ use serde_json::{Value, json};
 pub const POD_SERVICES: &str = "convene.dev/pod-services";
 /// The annotation that records `--init-container`. Without it, the user maintains that container.
 pub const INIT_CONTAINER: &str = "convene.dev/init-container";
+/// The annotation that records all flags in effect, for the upgrade script of HashiCorp's chart.
+pub const INJECT_FLAGS: &str = "convene.dev/inject-flags";
 /// Kubernetes' default `terminationGracePeriodSeconds`.
 const DEFAULT_GRACE_PERIOD_S: u64 = 30;
 

@@ -3,8 +3,9 @@
 use crate::agent::Agent;
 use convene_consul::config::source::Source;
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{Container, Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
 use kube::core::{Selector, SelectorExt};
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +40,19 @@ pub fn selects_on_label(service: &Service, label: &str) -> bool {
 pub fn publishes_not_ready(service: &Service) -> bool {
     let spec = service.spec.as_ref();
     spec.and_then(|spec| spec.publish_not_ready_addresses) == Some(true)
+}
+
+/// Returns the port of `container` to which a Service's port forwards.
+pub fn target_port(container: &Container, port: &ServicePort) -> Option<u16> {
+    let mut container_ports = container.ports.iter().flatten();
+    let number = match &port.target_port {
+        Some(IntOrString::Int(number)) => *number,
+        Some(IntOrString::String(name)) => container_ports
+            .find(|declared| declared.name.as_ref() == Some(name))
+            .map_or(port.port, |declared| declared.container_port),
+        None => port.port,
+    };
+    number.try_into().ok()
 }
 
 /// Returns a Service's addresses, one for each of its IP families.

@@ -8,7 +8,7 @@ use convene_kubernetes::LogLine;
 use convene_kubernetes::ownership::MarkerOwnership;
 use convene_kubernetes::pod::mounts_pvc;
 use convene_pod::checks::data_in_image_volume;
-use convene_pod::discovery::{Labels, pod_labels};
+use convene_pod::discovery::{Labels, pod_labels, target_port};
 use convene_pod::volumes::claim_template_names;
 use convene_pod::{Agent, DataVolumes, MountedVolume, init_container, running_containers};
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
@@ -22,7 +22,6 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::Role;
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
-use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -132,15 +131,7 @@ impl Objects {
 
     /// Resolves a Service port to its container port.
     pub fn target_port(&self, port: &ServicePort) -> Option<u16> {
-        let mut container_ports = self.container().ports.iter().flatten();
-        let number = match &port.target_port {
-            Some(IntOrString::Int(number)) => *number,
-            Some(IntOrString::String(name)) => container_ports
-                .find(|declared| declared.name.as_ref() == Some(name))
-                .map_or(port.port, |declared| declared.container_port),
-            None => port.port,
-        };
-        number.try_into().ok()
+        target_port(self.container(), port)
     }
 
     /// Whether a StorageClass is known not to exist. An empty name requests a static volume.

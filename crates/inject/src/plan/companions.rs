@@ -5,7 +5,7 @@ use super::failover::FastFailover;
 use crate::objects::{ObjectBuilder, is_generated, shared_name};
 use crate::ports::service_ports;
 use crate::read::Servers;
-use crate::read::config::port_settings;
+use crate::read::config::possible_configs;
 use crate::read::rbac::{custom_role, generated_namesake, generated_replicas, grants_pod_list};
 use crate::values::{is_same_object, is_superset, name};
 use convene_kubernetes::pod::{POD_NAME_LABEL, REACHABLE};
@@ -28,7 +28,7 @@ pub(super) fn builder<'a>(servers: &Servers<'a>, account: &'a str) -> ObjectBuil
         account,
         lists_pods: grants_pod_list(servers),
         reads_any_stateful_set: generated_namesake(servers).is_some(),
-        ports: service_ports(&port_settings(&servers.agent)),
+        ports: service_ports(&possible_configs(&servers.agent)),
     }
 }
 

@@ -6,16 +6,14 @@ use crate::ports::has_new_udp_port;
 use crate::read::Servers;
 use crate::read::address::fixed_address;
 use crate::read::config::{
-    discovery_texts, has_unknown_discovery, port_settings, unseen_config_maps, uses_cloud_auto_join,
+    discovery_texts, has_unknown_discovery, possible_configs, unseen_config_maps,
 };
 use crate::read::placement::Placement;
 use crate::read::rbac::custom_account;
 use crate::steps::{Step, StepOrder};
-use crate::values::{is_superset, items, name, uses_entrypoint};
-use convene_consul::config::SERF_PORT;
+use crate::values::{items, name, uses_entrypoint};
 use convene_pod::{Image, starts_in_parallel};
 use convene_report::{Advice, advice, quoted};
-use serde_json::Value;
 
 /// Registries whose images rarely need a pull secret.
 const PUBLIC_REGISTRIES: [&str; 7] = [
@@ -28,12 +26,7 @@ const PUBLIC_REGISTRIES: [&str; 7] = [
     "registry.k8s.io",
 ];
 
-pub(super) fn warnings(
-    servers: &Servers,
-    placement: &Placement,
-    account: &str,
-    has_services: bool,
-) -> Vec<String> {
+pub(super) fn warnings(servers: &Servers, placement: &Placement, account: &str) -> Vec<String> {
     let mut warnings = Vec::from_iter(lost_entrypoint_warning(servers, placement));
     if placement.disables_exit_trap(servers.container()) {
         warnings.push(
@@ -43,9 +36,6 @@ pub(super) fn warnings(
         );
     }
     warnings.extend(lost_pull_secrets_warning(servers, account));
-    if has_services {
-        warnings.extend(external_agents_warning(servers));
-    }
     if !servers.is_single_server() {
         warnings.extend(lost_permissions_warning(servers, account));
     }
@@ -124,28 +114,6 @@ fn foreign_discovery_namespace(servers: &Servers) -> Option<String> {
         .map(str::to_owned)
 }
 
-/// Warns if there may be agents outside Kubernetes, which cannot reach the ClusterIPs that the
-/// servers will advertise.
-fn external_agents_warning(servers: &Servers) -> Option<String> {
-    if servers.existing_per_pod_service().is_some() {
-        return None;
-    }
-    let labels = &servers.set["spec"]["template"]["metadata"]["labels"];
-    let exposing_service = servers
-        .manifest
-        .iter()
-        .find(|object| exposes_gossip(object) && is_superset(labels, &object["spec"]["selector"]));
-    let reason = match exposing_service {
-        Some(service) => format!("the Service {} exposes port {SERF_PORT}", name(service)),
-        None if uses_cloud_auto_join(servers) => "retry_join uses cloud auto-join".to_owned(),
-        None => return None,
-    };
-    Some(format!(
-        "{reason}, but agents outside of Kubernetes cannot reach the servers' new ClusterIPs: \
-         if you have such agents, pass --pod-services=false"
-    ))
-}
-
 pub(super) fn steps(servers: &Servers, has_services: bool) -> Vec<Step> {
     let set = name(servers.set);
     let mut steps = Vec::from_iter(recreation_step(servers));
@@ -160,7 +128,7 @@ pub(super) fn steps(servers: &Servers, has_services: bool) -> Vec<Step> {
         steps.push((StepOrder::Danger, text.into()));
     }
     // A client-side apply merges a Service's ports by number, regardless of their protocol.
-    if has_services && has_new_udp_port(&port_settings(&servers.agent)) {
+    if has_services && has_new_udp_port(&possible_configs(&servers.agent)) {
         let text = format!(
             "If the per-Pod Services of {set} exist with other gossip ports, apply with \
              `--server-side --force-conflicts`, or they get only the UDP half of the new port"
@@ -219,13 +187,4 @@ fn may_be_private(image: &str) -> bool {
     image
         .split_once('/')
         .is_some_and(|(host, _)| host.contains(['.', ':']) && !PUBLIC_REGISTRIES.contains(&host))
-}
-
-/// Whether `object` is a Service that exposes the gossip port outside the Kubernetes cluster.
-fn exposes_gossip(object: &Value) -> bool {
-    let spec = &object["spec"];
-    object["kind"] == "Service"
-        && (spec["type"] == "LoadBalancer" || spec["type"] == "NodePort")
-        && items(&spec["ports"])
-            .any(|port| port["port"] == SERF_PORT || port["targetPort"] == SERF_PORT)
 }

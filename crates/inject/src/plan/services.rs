@@ -10,8 +10,6 @@ use convene_pod::Form;
 use convene_pod::read_limit::{Obstacle, is_declined, keeps_vote};
 use convene_report::{Failure, Reason};
 
-const DROP_GUIDE: &str = "docs/reference/inject.md#drop-the-per-pod-services";
-
 /// Why the servers get no per-Pod Services.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum NoServices {
@@ -21,6 +19,7 @@ pub(super) enum NoServices {
     JoinsWan,
     // `--pod-services=true` overrides the following causes.
     MayJoinWan,
+    /// A post-renderer's input does not show whether the running servers use Pod IPs.
     HashicorpsChart,
     NoReadLimit(Obstacle),
     /// A script in this container would no longer find the leader.
@@ -41,8 +40,9 @@ pub(super) fn decide(
             Reason::FlagConflict,
             &format!(
                 "--pod-services=false is only for input without per-Pod Services, but the servers \
-                 may advertise the Service {}: pass --pod-services=true, or follow {DROP_GUIDE}",
-                name(service)
+                 may advertise the Service {}: pass --pod-services=true, or follow {}",
+                name(service),
+                drop_guide(servers)
             ),
         ));
     }
@@ -73,6 +73,15 @@ pub(super) fn decide(
     })
 }
 
+/// Returns the link to the steps that move running servers from the Services back to Pod IPs.
+pub(super) fn drop_guide(servers: &Servers) -> &'static str {
+    if servers.is_hashicorps_chart() {
+        "docs/hashicorp-chart.md#drop-the-per-pod-services"
+    } else {
+        "docs/reference/inject.md#drop-the-per-pod-services"
+    }
+}
+
 impl NoServices {
     /// Whether to record the decision for later runs. After a seed script, they would otherwise
     /// mistake the variable that this run sets for the user's acceptance of wrong answers.
@@ -93,8 +102,8 @@ impl NoServices {
                  advertise_addr_wan to an address that survives a restart"
             }
             Self::HashicorpsChart => {
-                "the controllers of HashiCorp's chart would send requests to a server that has not \
-                 caught up"
+                "agents, dataplanes, peers and datacenters outside this Kubernetes cluster could \
+                 not reach their ClusterIPs, and a release of HashiCorp's chart may have some"
             }
             Self::NoReadLimit(obstacle) => &format!(
                 "a restarted server would give wrong answers: it cannot refuse reads, since {}",
@@ -107,6 +116,10 @@ impl NoServices {
         };
         let flag = match self {
             Self::Declined | Self::HostNetwork | Self::JoinsWan => "",
+            Self::HashicorpsChart => {
+                ". If yours has none, pass --pod-services=true, so that a restarting server keeps \
+                 its vote"
+            }
             _ => {
                 ". If the servers already have them, or to add them anyway, pass --pod-services=true"
             }

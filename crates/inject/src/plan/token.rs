@@ -7,6 +7,8 @@ use convene_pod::Agent;
 use convene_report::{Failure, Reason};
 use serde_json::{Value, json};
 
+pub(super) const TOKEN_VAR: &str = "CONSUL_HTTP_TOKEN";
+
 /// The environment variable with convene's token, and the containers that still need it.
 pub struct Token {
     pub variable: Value,
@@ -18,7 +20,7 @@ pub struct Token {
 impl Token {
     pub(super) fn new(servers: &Servers, secret: &SecretKey) -> Result<Self, Failure> {
         let variable = json!({
-            "name": "CONSUL_HTTP_TOKEN",
+            "name": TOKEN_VAR,
             "valueFrom": {"secretKeyRef": {"name": secret.name, "key": secret.key}},
         });
         let for_agent = is_needed(servers, servers.container(), &servers.agent, &variable)?;

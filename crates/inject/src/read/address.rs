@@ -4,6 +4,7 @@ use super::Servers;
 use crate::typed::typed;
 use convene_pod::Agent;
 use convene_pod::discovery::cluster_ips;
+use convene_pod::scripts::mentions;
 use serde_json::Value;
 use std::net::IpAddr;
 
@@ -23,6 +24,18 @@ pub fn fixed_address(agent: &Agent) -> Option<FixedAddress> {
     }
     let ip: IpAddr = text.trim_matches(['[', ']']).parse().ok()?;
     (!ip.is_loopback() && !ip.is_unspecified()).then_some(FixedAddress::Literal(ip))
+}
+
+/// Whether the advertised address comes from a variable with the IP of the Pod's node.
+pub fn advertises_node_ip(agent: &Agent) -> bool {
+    let variables = agent.container.env.iter().flatten().filter(|variable| {
+        let source = variable.value_from.as_ref();
+        let field = source.and_then(|source| source.field_ref.as_ref());
+        field.is_some_and(|field| field.field_path.starts_with("status.hostIP"))
+    });
+    let names = variables.map(|variable| variable.name.clone()).collect();
+    let address = agent.config.text("advertise_addr");
+    address.is_some_and(|text| mentions(text, &names))
 }
 
 /// Returns the Service in the manifest that selects the servers and has their advertised address.

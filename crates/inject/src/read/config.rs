@@ -121,8 +121,8 @@ fn may_load_from(servers: &Servers, mount_path: &Path) -> bool {
             .any(|path| path.starts_with(mount_path) || mount_path.parent() == Some(path))
 }
 
-/// Returns the agent's configuration, and whatever else in the manifest may set its ports.
-pub fn port_settings(agent: &Agent) -> Vec<AgentConfig> {
+/// Returns the agent's configuration, and whatever else in the manifest may add to it.
+pub fn possible_configs(agent: &Agent) -> Vec<AgentConfig> {
     let mut configs = vec![agent.config.clone()];
     for text in &agent.possible_sources {
         let mut config = AgentConfig::default();

@@ -17,6 +17,10 @@ fn objects_that_the_servers_need_outlive_a_revert() {
         for object in objects(manifest) {
             let is_needed =
                 object["kind"] != "StatefulSet" && object["kind"] != "PodDisruptionBudget";
+            let mut expected = expected.clone();
+            if object["kind"] == "Service" {
+                expected["consul.hashicorp.com/service-sync"] = json!("false");
+            }
             assert_eq!(
                 object["metadata"]["annotations"] == expected,
                 is_needed,

@@ -15,6 +15,7 @@ mod adoption;
 mod data_loss;
 mod failover;
 mod formatting;
+mod hashicorp_chart;
 mod hazards;
 mod inert_words;
 mod joins;
