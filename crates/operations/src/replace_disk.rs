@@ -70,8 +70,8 @@ pub async fn replace_disk(
     print_prose(format!("{pod} has a new disk, and is a voter."));
     if view.objects.is_hashicorps_chart() {
         print_next_steps(&advice![
-            "with ACLs, upgrade the release, whose Job gives the server a new agent token: see \
-             docs/operate-hashicorp-chart.md#replace-a-disk"
+            "with ACLs, run deploy/hashicorp-chart/upgrade.sh, so that the chart's Job gives \
+             the server a new agent token: docs/operate-hashicorp-chart.md#replace-a-disk"
         ]);
     }
     Ok(Code::Success)

@@ -24,7 +24,7 @@ pub(super) use convene_cluster::invocation::{convene_command, rescue_command};
 use convene_cluster::model::View;
 use convene_cluster::model::slow::SETTLE_TIME;
 use convene_consul::quorum::is_majority;
-use convene_report::{Advice, advice};
+use convene_report::{Advice, advice, quoted};
 use serde_json::Value;
 
 /// The comment that precedes every patch command.
@@ -41,8 +41,6 @@ pub fn doubled(quantity: &str) -> Option<String> {
 
 /// Returns the fix as a Helm value if HashiCorp's chart installed the servers, because `helm
 /// upgrade` would undo a patch. Returns `otherwise` for any other installation.
-///
-/// It has no `helm` command, because the StatefulSet does not show all flags of a post-renderer.
 pub fn helm_fix_or(view: &View, value: &str, otherwise: Advice) -> Advice {
     let release = view.objects.label_or_annotation("release");
     let Some(release) = release.filter(|_| view.objects.is_hashicorps_chart()) else {
@@ -54,9 +52,22 @@ pub fn helm_fix_or(view: &View, value: &str, otherwise: Advice) -> Advice {
     }
     advice![
         change,
-        "upgrade with the same post-renderer flags as before, or the upgrade removes convene: \
-         docs/hashicorp-chart.md#upgrade-a-release-with-the-post-renderer"
+        "upgrade with this script from convene's repository, because a plain helm upgrade removes \
+         convene: docs/hashicorp-chart.md#upgrade-a-release-with-the-post-renderer",
+        Advice::example(upgrade_script(view, " --values=FILE"))
     ]
+}
+
+/// Formats the script that upgrades this release of HashiCorp's chart with the post-renderer. Each
+/// of `flags` must follow a space.
+pub fn upgrade_script(view: &View, flags: &str) -> String {
+    let release = view.objects.label_or_annotation("release");
+    format!(
+        "deploy/hashicorp-chart/upgrade.sh{} --namespace={} --release={}{flags}",
+        cluster_flags(view),
+        view.kubectl.namespace,
+        quoted(release.unwrap_or("consul"))
+    )
 }
 
 /// Prints a recovery plan.

@@ -186,7 +186,7 @@ pub fn server_address(view: &View) -> Option<Finding> {
     let fix = match view.objects.agent().form {
         Form::Plain => add_convene_advice(view),
         _ if servers.iter().all(predates_convene) => finish_rollout(view, &servers),
-        // The probe of that chart passes too early for servers that keep their votes.
+        // Agents outside Kubernetes may depend on the Pod IPs, which doctor cannot rule out.
         Form::Run if view.objects.is_hashicorps_chart() => return None,
         _ if servers.len() < view.servers.len() => {
             "give each of these servers a per-Pod Service, named after its Pod, like the other \
@@ -249,14 +249,11 @@ pub fn service_not_advertised(view: &View) -> Option<Finding> {
 
 /// Returns the advice for servers that do not use convene yet.
 pub(super) fn add_convene_advice(view: &View) -> Advice {
-    let (prose, arguments) = if view.objects.is_hashicorps_chart() {
-        (
-            "run the servers with convene, so that each leaves the cluster safely before its \
-             address changes. Use this command as the post-renderer of the Helm release: \
-             docs/hashicorp-chart.md#add-convene-with-a-post-renderer",
-            "",
-        )
-    } else if is_federated_over_pod_ips(view) {
+    let is_federated = is_federated_over_pod_ips(view);
+    if view.objects.is_hashicorps_chart() {
+        return add_post_renderer_advice(view, is_federated);
+    }
+    let (prose, arguments) = if is_federated {
         (
             "run the servers with convene, but without per-Pod Services, whose ClusterIPs the \
              other datacenters cannot reach: docs/statefulset.md",
@@ -269,17 +266,43 @@ pub(super) fn add_convene_advice(view: &View) -> Advice {
             " FILE",
         )
     };
-    let token = if setup::needs_token(view) {
-        &format!(" --token-secret={TOKEN_SECRET}")
-    } else {
-        ""
-    };
+    let token = token_flag(view);
     advice![
         prose,
         Advice::example(format!(
             "convene inject --image={EXAMPLE_IMAGE}{token}{arguments}"
         ))
     ]
+}
+
+fn add_post_renderer_advice(view: &View, is_federated: bool) -> Advice {
+    let addresses = if is_federated {
+        "They must stay at Pod IPs, because the other datacenters cannot reach a ClusterIP"
+    } else {
+        "If agents, dataplanes or peers outside this Kubernetes cluster connect to them, pass \
+         --pod-services=false instead, because those cannot reach a ClusterIP"
+    };
+    let token = token_flag(view);
+    let flags = format!(
+        " --image={EXAMPLE_IMAGE} --pod-services={}{token}",
+        !is_federated
+    );
+    advice![
+        format!(
+            "run the servers with convene, as the post-renderer of the Helm release. {addresses}: \
+             docs/hashicorp-chart.md#add-convene-with-a-post-renderer"
+        ),
+        Advice::example(commands::upgrade_script(view, &flags))
+    ]
+}
+
+/// Formats the flag for convene's token after a space, if ACLs call for one.
+fn token_flag(view: &View) -> String {
+    if setup::needs_token(view) {
+        format!(" --token-secret={TOKEN_SECRET}")
+    } else {
+        String::new()
+    }
 }
 
 /// Whether a server knows another datacenter, and has no WAN address other than its Pod's.

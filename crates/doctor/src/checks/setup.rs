@@ -37,14 +37,18 @@ pub fn is_plain(view: &View) -> bool {
 /// image may start convene although the manifest does not show that.
 pub fn convene_removed(view: &View) -> Option<Finding> {
     let is_inspected = view.servers.iter().any(|it| it.disk.get().is_some());
-    let guide = if view.objects.is_hashicorps_chart() {
-        "upgrade the release with the post-renderer again: \
-         docs/hashicorp-chart.md#add-convene-with-a-post-renderer"
+    let restore = if view.objects.is_hashicorps_chart() {
+        advice![
+            "if that was an accident, run this script from convene's repository, and then again \
+             with the earlier flags that it prints: \
+             docs/hashicorp-chart.md#upgrade-a-release-with-the-post-renderer",
+            Advice::example(commands::upgrade_script(view, ""))
+        ]
     } else {
-        "apply the manifest that has convene again"
+        "if that was an accident, apply the manifest that has convene again".into()
     };
     let fix = advice![
-        format!("if that was an accident, {guide}"),
+        restore,
         "otherwise finish the removal, which deletes the marker: docs/remove.md"
     ];
     (view.has_marker == Some(true) && is_inspected && is_plain(view))
@@ -216,9 +220,11 @@ pub fn token_missing(view: &View) -> Option<Finding> {
                        without agent:write, convene cannot make a server rejoin its peers"
         .to_owned();
     let mut fix = if view.objects.is_hashicorps_chart() {
-        "create a token, and add --token-secret to the flags of the post-renderer: \
-         docs/hashicorp-chart.md#add-convene-with-a-post-renderer"
-            .into()
+        advice![
+            "create a token: docs/hashicorp-chart.md#create-a-token-for-convene",
+            "then upgrade with this script from convene's repository, which finds the token",
+            Advice::example(commands::upgrade_script(view, ""))
+        ]
     } else {
         mount_token_commands(view)
     };

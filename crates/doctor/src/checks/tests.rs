@@ -318,6 +318,23 @@ fn helm_fix_mentions_the_post_renderer_only_for_injected_servers() {
         let fix = super::commands::helm_fix_or(&view, "a: 1", "patch".into()).to_string();
         let has_link = fix.contains("#upgrade-a-release-with-the-post-renderer");
         assert_eq!(has_link, is_injected, "{image} {program}");
+        assert_eq!(fix.contains("upgrade.sh"), is_injected, "{fix}");
+    }
+}
+
+#[test]
+fn hashicorps_chart_is_advised_to_get_services_unless_it_is_federated() {
+    for (datacenter_count, pod_services) in [(1, true), (2, false)] {
+        let mut view = hashicorp_chart_cluster();
+        view.kubectl.context = Some("prod".to_owned());
+        agents(&mut view).for_each(|agent| agent.datacenter_count = Some(datacenter_count));
+        let fix = examine(&view).inject_advice.unwrap().to_string();
+        let command = fix.lines().find(|line| line.contains("upgrade.sh"));
+        let words = Vec::from_iter(command.unwrap().split(' '));
+        let choice = &format!("--pod-services={pod_services}");
+        for flag in ["--context=prod", "--release=hashi", choice] {
+            assert!(words.contains(&flag), "{fix}");
+        }
     }
 }
 
@@ -352,7 +369,13 @@ fn pasting_the_report_of_plain_servers_does_not_conflict_with_inject() {
         );
     }
     let report = show::report(&view, &examine(&view), VERSION);
-    assert_eq!(report.matches("#   convene inject").count(), 1, "{report}");
+    assert_eq!(
+        report
+            .matches("#   deploy/hashicorp-chart/upgrade.sh")
+            .count(),
+        1,
+        "{report}"
+    );
     assert_eq!(commands(&view), 0, "{report}");
 
     // `inject` takes a rollout, which needs a leader.
@@ -376,7 +399,7 @@ fn hashicorps_chart_with_convene_needs_its_probe_only_with_per_pod_services() {
         server.service = Known::Is(Some(typed(service.clone())));
     }
     assert_eq!(reported_checks(&view), ["ReadinessProbe", "CpuLimit"]);
-    assert!(advises(&view, "hashicorp-chart.md#move-from"));
+    assert!(advises(&view, "combined-image.md#move-to"));
 }
 
 #[test]

@@ -15,7 +15,7 @@ use convene_report::advice;
 /// The fix for HashiCorp's chart with the combined image.
 const MOVE_TO_POST_RENDERER: &str = "keep the per-Pod Services, because deleting them costs the \
     quorum. Move to the post-renderer, which sets the probe: \
-    docs/hashicorp-chart.md#move-from-per-pod-services-to-the-post-renderer";
+    docs/combined-image.md#move-to-the-post-renderer";
 
 /// Finds a readiness probe that lets a Service route to a server that has not caught up.
 pub fn early_readiness(view: &View) -> Option<Finding> {

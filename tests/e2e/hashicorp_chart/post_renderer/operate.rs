@@ -1,6 +1,6 @@
 //! The steps of `docs/operate-hashicorp-chart.md`, on a release that has the post-renderer.
 
-use super::{OPERATE, Release};
+use super::{CHART_VERSION, OPERATE, Release};
 use reqwest::Method;
 use serde_json::json;
 use support::agent::{ListedVoter, ids};
@@ -10,15 +10,14 @@ use support::namespace::doc_commands::block;
 const GROWN_SIZE: &str = "2Gi";
 
 /// Also lifts the anti-affinity, so that five servers fit on the test cluster's three nodes.
-pub fn change_setting(release: &Release) -> Vec<ListedVoter> {
+pub fn change_setting(release: &Release) {
     let script = block(OPERATE, "Change a setting", "serf_wan")
         .replace("upgrade.sh", "upgrade.sh --set topologyKey=none");
-    let voters = release.change(3, &script);
+    release.change_with_all_voters(&script);
     let ports = release
         .servers
         .agent_self_values("/DebugConfig/SerfPortWAN");
     assert_eq!(ports, [-1; 3]);
-    voters
 }
 
 pub fn upgrade_consul(release: &Release, image: &str) -> Vec<ListedVoter> {
@@ -31,7 +30,8 @@ pub fn upgrade_consul(release: &Release, image: &str) -> Vec<ListedVoter> {
 
 /// The chart stays the same, so a restart would mean that a value or convene was dropped.
 pub fn upgrade_chart(release: &Release) {
-    change_without_restart(release, &block(OPERATE, "Upgrade the chart", "upgrade.sh"));
+    let script = block(OPERATE, "Upgrade the chart", "upgrade.sh");
+    change_without_restart(release, &format!("VERSION={CHART_VERSION}\n{script}"));
 }
 
 pub fn scale_up_and_down(release: &Release) -> Vec<ListedVoter> {
