@@ -250,7 +250,7 @@ fn post_renderer_adds_and_removes_convene() {
     let state = release.install(&old);
     let voters = release.add_convene(Addresses::PodIps);
     assert_eq!(ids(&operate::upgrade_consul(&release, &new)), ids(&voters));
-    release.servers.assert_only_finding("CpuLimit", TOKEN);
+    release.servers.assert_no_findings(TOKEN);
     operate::upgrade_chart(&release);
     release.remove_convene(&voters, &state);
 }
@@ -261,7 +261,7 @@ fn post_renderer_adds_and_removes_convene_with_acls_and_tls() {
     let state = release.install(&variable("CONSUL_IMAGE"));
     let voters = release.add_convene(Addresses::Services);
     // Without its token, convene would have the finding `TokenMissing` too.
-    release.servers.assert_only_finding("CpuLimit", TOKEN);
+    release.servers.assert_no_findings(TOKEN);
     operate::change_setting(&release);
     assert_eq!(ids(&operate::scale_up_and_down(&release)), ids(&voters));
     operate::move_leader(&release);
@@ -290,7 +290,7 @@ fn snapshot_and_tokens_restore_a_reinstalled_release() {
     new.change(3, &step("upgrade.sh"));
     let management_token = new.servers.secret("consul-bootstrap-acl-token", "token");
     assert_eq!(management_token.as_deref(), Some(TOKEN));
-    new.servers.assert_only_finding("CpuLimit", TOKEN);
+    new.servers.assert_no_findings(TOKEN);
     new.servers.assert_whole_state(&state);
 }
 

@@ -2,7 +2,7 @@
 
 use super::check::Finding;
 use super::commands;
-use super::manifests::has_multiple_servers;
+use super::manifests::{cpu_limit, has_multiple_servers};
 use super::namesake_service::has_other_purpose;
 use super::setup::{self, TOKEN_SECRET, has_stable_addresses, per_pod_service};
 use convene_cluster::model::{Server, View};
@@ -283,8 +283,10 @@ fn add_post_renderer_advice(view: &View, is_federated: bool) -> Advice {
          --pod-services=false instead, because those cannot reach a ClusterIP"
     };
     let token = token_flag(view);
+    // A throttled server with a per-Pod Service can fail requests after a restart.
+    let cpu = cpu_limit(view).map_or("", |_| " --set server.resources.limits.cpu=1");
     let flags = format!(
-        " --image={EXAMPLE_IMAGE} --pod-services={}{token}",
+        " --image={EXAMPLE_IMAGE} --pod-services={}{token}{cpu}",
         !is_federated
     );
     advice![

@@ -332,7 +332,8 @@ fn hashicorps_chart_is_advised_to_get_services_unless_it_is_federated() {
         let command = fix.lines().find(|line| line.contains("upgrade.sh"));
         let words = Vec::from_iter(command.unwrap().split(' '));
         let choice = &format!("--pod-services={pod_services}");
-        for flag in ["--context=prod", "--release=hashi", choice] {
+        let cpu = "server.resources.limits.cpu=1";
+        for flag in ["--context=prod", "--release=hashi", choice, cpu] {
             assert!(words.contains(&flag), "{fix}");
         }
     }

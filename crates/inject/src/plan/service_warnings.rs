@@ -10,6 +10,7 @@ use crate::values::{items, name};
 use convene_consul::config::{AgentConfig, ports};
 use convene_kubernetes::pod::REACHABLE;
 use convene_pod::Form;
+use convene_pod::checks::cpu_limit;
 use convene_pod::discovery::target_port;
 use convene_pod::read_limit::{Obstacle, READ_LIMIT_VAR, is_declined};
 
@@ -39,6 +40,7 @@ pub(super) fn warnings(
         harms.extend(outside_agents(servers, &configs));
         harms.extend(peering(&configs));
         harms.extend(node_address(servers));
+        harms.extend(throttled_servers(servers));
         harms.extend(controllers_without_read_limit(servers, form, &configs));
     }
     let guide = drop_guide(servers);
@@ -109,6 +111,18 @@ fn node_address(servers: &Servers) -> Option<String> {
     advertises_node_ip(&servers.agent).then(|| {
         "the servers advertise their node's IP, so they don't use the per-Pod Services, and still \
          leave the cluster at every restart: to omit the Services"
+            .to_owned()
+    })
+}
+
+/// kube-proxy sends a Service's UDP flows to the old Pod until the new one is Ready
+/// (kubernetes/kubernetes#139628), so a starting server's gossip depends on TCP probes. Under the
+/// default CPU limit of HashiCorp's chart those time out, and the server marks its leader as failed.
+fn throttled_servers(servers: &Servers) -> Option<String> {
+    cpu_limit(servers.agent.container, servers.replicas())?;
+    servers.is_hashicorps_chart().then(|| {
+        "with per-Pod Services and a CPU limit below one core, a restarted server can fail \
+         requests for several seconds: unless you raise server.resources.limits.cpu to 1"
             .to_owned()
     })
 }

@@ -12,6 +12,7 @@ fn chart(extra_config: &Value) -> String {
     STAND_IN
         .replace("IMAGE", "hashicorp/consul:1.22.6")
         .replace("PARTITION", "0")
+        .replace("limits: {cpu: 100m", "limits: {cpu: 1")
         .replace("NAMESPACE", "default")
         .replace(r#"{"log_level": "INFO"}"#, &extra_config.to_string())
 }
@@ -142,6 +143,10 @@ fn each_harm_gets_one_warning_and_only_with_the_flag() {
             "CONVENE_REFUSE_READS_UNTIL_READY",
         ),
         (node_ip, "node"),
+        (
+            default_chart().replace("limits: {cpu: 1", "limits: {cpu: 100m"),
+            "server.resources.limits.cpu",
+        ),
     ] {
         let warnings = service_warnings(&manifest, &with_services());
         assert!(

@@ -29,7 +29,9 @@ fn release_moves_to_the_services_and_back() {
     release.assert_addresses(Addresses::PodIps);
 
     let heading = "Move an existing release to the Services";
-    release.change(3, &block(GUIDE, heading, "upgrade.sh"));
+    servers.assert_only_finding("CpuLimit", TOKEN);
+    release.change(3, &block(GUIDE, heading, "limits.cpu"));
+    release.change(3, &block(GUIDE, heading, "--pod-services=true"));
     release.assert_addresses(Addresses::Services);
     servers.wait_for("the cleanup to be off", || {
         !release.cleans_up_dead_servers()
@@ -45,6 +47,6 @@ fn release_moves_to_the_services_and_back() {
     release.turn_cleanup_on();
     release.assert_addresses(Addresses::PodIps);
     assert_eq!(ids(&after), before);
-    servers.assert_only_finding("CpuLimit", TOKEN);
+    servers.assert_no_findings(TOKEN);
     servers.assert_whole_state(&state);
 }
