@@ -111,7 +111,8 @@ pub enum Command {
     Doctor(tools::DoctorArgs),
     /// Add convene to the manifest of Consul servers
     ///
-    /// Prints the new manifest to standard output, and a list of changes to standard error.
+    /// Prints the new manifest to standard output, and a list of changes to standard error. In
+    /// HashiCorp's chart, it records its flags in the annotation `convene.dev/inject-flags`.
     #[cfg(feature = "tools")]
     Inject(tools::InjectArgs),
     /// Repair a Consul cluster that accepts no writes

@@ -3,6 +3,9 @@
 # the flags that `inject` has recorded in that release. See docs/operate-hashicorp-chart.md.
 set -eu
 
+# The StatefulSet's annotation with those flags.
+RECORD=convene.dev/inject-flags
+
 usage() {
   cat <<'EOF'
 Usage: upgrade.sh [OPTIONS] [INJECT-FLAGS] [HELM-FLAGS]
@@ -22,8 +25,8 @@ Flags of `convene inject`, which later runs keep:
 
 All other flags go to `helm upgrade`, such as --set, --namespace and --dry-run.
 
-Exit codes: 64 for invalid usage, 75 if a server is not Ready, 78 if the release
-has no recorded flags, and otherwise that of helm, kubectl or convene.
+Exit codes: 64 for invalid usage, 75 if a server is not Ready, 78 if a flag or
+the token's Secret is missing, and otherwise that of helm, kubectl or convene.
 EOF
 }
 
@@ -49,27 +52,32 @@ query() {
 
 # recorded_flags MANIFEST
 recorded_flags() {
-  query "$1" '{{with .metadata.annotations}}{{or (index . "convene.dev/inject-flags") ""}}{{end}}'
+  query "$1" "{{with .metadata.annotations}}{{or (index . \"$RECORD\") \"\"}}{{end}}"
 }
 
-# flags_in_effect MANIFEST: finds the flags of an `inject` that did not record them. Prints nothing
-# if the manifest has no convene.
+# flags_in_effect MANIFEST: prints nothing if the manifest has no convene.
 flags_in_effect() {
-  # shellcheck disable=SC2016 # The template has no shell variable.
+  recorded=$(recorded_flags "$1") || return
+  [ -z "$recorded" ] || { echo "$recorded"; return; }
+  # An earlier `inject` recorded nothing, but the current one finds its choices in its output.
   image=$(query "$1" '{{range .spec.template.spec.initContainers}}
-    {{- if eq .name "convene"}}{{.image}}{{end}}{{end}}')
+    {{- if eq .name "convene"}}{{.image}}{{end}}{{end}}') || return
   [ -n "$image" ] || return 0
-  injected=$(printf '%s\n' "$1" | convene inject --image="$image" 2>/dev/null) || return
+  injected=$(printf '%s\n' "$1" | convene inject --image="$image" 2>/dev/null) ||
+    fail 78 "cannot read the flags of inject from the release $release. For the cause, run:" \
+      "  helm get manifest $release | convene inject --image=$image"
   recorded_flags "$injected"
 }
 
-# Prints the flags of the newest revision that has convene, as before a plain `helm upgrade`.
+# last_flags REVISION: prints the flags of this revision, or of the newest one before it that has
+# convene, as after a plain `helm upgrade`.
 last_flags() {
-  history=$(helm history "$release" --output=yaml)
-  for revision in $(printf '%s\n' "$history" | sed -n 's/^ *revision: //p' | sort -rn); do
-    flags_in_effect "$(helm get manifest "$release" --revision="$revision")" | grep . && return
+  for earlier in $revisions; do
+    [ "$earlier" -le "$1" ] || continue
+    text=$(helm get manifest "$release" --revision="$earlier") || return
+    found=$(flags_in_effect "$text") || return
+    [ -z "$found" ] || { echo "$found"; return; }
   done
-  echo "--image=REGISTRY/convene:TAG --pod-services=BOOL"
 }
 
 # has_flag NAME FLAGS
@@ -77,7 +85,7 @@ has_flag() {
   case " $2" in *" $1="*) ;; *) return 1 ;; esac
 }
 
-# merge_flags FLAG...: keeps the last flag of each name, unless that turns the flag off.
+# merge_flags FLAG...: prints the last flag of each name, unless that turns the flag off.
 merge_flags() {
   while [ $# -gt 0 ]; do
     flag=$1
@@ -85,10 +93,22 @@ merge_flags() {
     has_flag "${flag%%=*}" "$*" && continue
     case $flag in
       --token-secret= | --init-container=false) ;;
-      --init-container=true) printf '%s ' --init-container ;;
-      *) printf '%s ' "$flag" ;;
+      --init-container=true) echo --init-container ;;
+      --token-secret=*:*) echo "$flag" ;;
+      --token-secret=*) echo "$flag:token" ;;
+      *) echo "$flag" ;;
     esac
   done
+}
+
+# next_flags REVISION: prints the flags for an upgrade from this revision, with --version last.
+next_flags() {
+  metadata=$(helm get metadata "$release" --revision="$1" --output=yaml) || return
+  chart_version=$(printf '%s\n' "$metadata" | sed -n 's/^version: //p' | tr -d '"')
+  inherited=$(last_flags "$1") || return
+  # shellcheck disable=SC2086 # These are lists.
+  merge_flags ${default_secret:+--token-secret=convene-token} $inherited \
+    --version="$chart_version" $given | sort | paste -s -d ' ' -
 }
 
 # Runs `helm upgrade` with the values that came from a pipe, which can be read only once.
@@ -107,7 +127,7 @@ unset CONVENE_IMAGE CONVENE_POD_SERVICES CONVENE_TOKEN_SECRET CONVENE_FAST_FAILO
   CONVENE_INIT_CONTAINER CONVENE_FILENAME piped_values
 # The lists of flags are split into words, but are no patterns.
 set -f
-release=consul chart=hashicorp/consul version='' given='' reuse_values=--reuse-values
+release=consul chart=hashicorp/consul given='' reuse_values=--reuse-values
 checks_readiness=true is_dry_run=false
 
 # Moves Helm's flags to the end of the arguments, and consumes the others.
@@ -135,10 +155,9 @@ while [ "$remaining" -gt 0 ]; do
       fail 64 "${argument%=} needs a value" ;;
     --release=*) release=$value ;;
     --chart=*) chart=$value ;;
-    --version=*) version=$value ;;
     --skip-ready-check) checks_readiness=false ;;
     --image=* | --pod-services=* | --token-secret=* | --fast-failover=* | --init-container=* | \
-      --lose-data)
+      --lose-data | --version=*)
       case $argument in *[[:space:]]*) fail 64 "${argument%%=*} must not contain spaces" ;; esac
       given="$given $argument" ;;
     -n=* | --namespace=*) export HELM_NAMESPACE="$value" ;;
@@ -169,32 +188,48 @@ done
 for program in helm kubectl convene; do
   command -v "$program" >/dev/null || fail 127 "$program is not on PATH"
 done
+convene inject --help | grep -q "$RECORD" ||
+  fail 64 "the convene on PATH is older than this script: install the CLI from the same clone"
 
 # Helm's copy of the manifest exists even while the StatefulSet is deleted to grow the disks.
 manifest=$(helm get manifest "$release")
 servers=$(query "$manifest" '{{.metadata.name}}')
 [ -n "$servers" ] || fail 64 "the release $release has no Consul servers"
-if [ -z "$version" ]; then
-  metadata=$(helm get metadata "$release" --output=yaml)
-  version=$(printf '%s\n' "$metadata" | sed -n 's/^version: //p' | tr -d '"')
-  [ -n "$version" ] || fail 64 "Helm reports no chart version for $release: pass --version"
-fi
+history=$(helm history "$release" --output=yaml)
+revisions=$(printf '%s\n' "$history" | awk '$1 == "revision:" {print $2}' | sort -rn)
+newest=$(printf '%s\n' "$revisions" | head -n 1)
+deployed=$(printf '%s\n' "$history" |
+  awk '$1 == "revision:" {revision = $2} /^ *status: deployed$/ {last = revision} END {print last}')
 
-flags=$(recorded_flags "$manifest")
-if [ -z "$flags" ]; then
-  if ! has_flag --image "$given" || ! has_flag --pod-services "$given"; then
-    fail 78 "the release $release has no recorded flags of inject. Pass them once:" \
-      "  $(last_flags)" \
-      "See docs/hashicorp-chart.md#choose-the-servers-addresses for --pod-services."
-  fi
-  flags=$(flags_in_effect "$manifest")
+recorded=$(recorded_flags "$manifest")
+if [ -z "$recorded" ] && ! { has_flag --image "$given" && has_flag --pod-services "$given"; }; then
+  flags=$(last_flags "$newest")
+  fail 78 "the release $release has no recorded flags of inject. Pass them once:" \
+    "  ${flags:---image=REGISTRY/convene:TAG --pod-services=BOOL}" \
+    "See docs/hashicorp-chart.md#choose-the-servers-addresses for --pod-services."
 fi
-if ! has_flag --token-secret "$flags $given"; then
-  secret=$(kube get secret convene-token --ignore-not-found --output=name)
-  flags="$flags ${secret:+--token-secret=convene-token}"
+default_secret=$(kube get secret convene-token --ignore-not-found --output=name)
+flags=$(next_flags "$newest")
+
+# A failed upgrade may have changed everything or nothing, and Helm reuses the values from before it.
+if [ "${deployed:-$newest}" != "$newest" ]; then
+  deployed_flags=$(next_flags "$deployed")
+  [ "$flags" = "$deployed_flags" ] ||
+    fail 78 "the last upgrade of $release did not succeed. Pass the flags that differ:" \
+      "  before it: $deployed_flags" "  with it:   $flags"
 fi
-# shellcheck disable=SC2086
-flags=$(merge_flags $flags $given)
+version=${flags##* --version=} flags=${flags% --version=*}
+[ -n "$version" ] || fail 64 "Helm reports no chart version for $release: pass --version"
+
+# A Pod cannot start without its Secret.
+if has_flag --token-secret "$flags"; then
+  secret=${flags##*--token-secret=}
+  has_key=$(kube get secret "${secret%%:*}" --ignore-not-found \
+    --output=go-template="{{with .data}}{{if index . \"${secret#*:}\"}}true{{end}}{{end}}")
+  [ -n "$has_key" ] ||
+    fail 78 "the Secret ${secret%%:*} or its key ${secret#*:} does not exist. Create it as in" \
+      "docs/hashicorp-chart.md#create-a-token-for-convene, or pass --token-secret= for no token."
+fi
 echo "Upgrading $release to $chart $version with convene inject $flags" >&2
 
 # Helm hides a post-renderer's messages, so run it on the new manifest first.
@@ -203,6 +238,12 @@ preview=$(helm_upgrade "$@" --dry-run=server --output=table)
 report=$(printf '%s\n' "$preview" | sed -e '1,/^MANIFEST:$/d' -e '/^NOTES:$/,$d' |
   convene inject $flags 2>&1 >/dev/null) || fail $? "inject rejects the new manifest:" "$report"
 printf '%s\n' "$report" | sed -n 's/^ *\(warning: \)/\1/p' >&2
+
+case " $flags " in *" --pod-services=false "*)
+  services=$(kube get service --selector=convene.dev/stateful-set="$servers" --output=name)
+  [ -z "$services" ] || echo "warning: per-Pod Services exist, so the servers still use them:" \
+    "pass --pod-services=true, or finish docs/hashicorp-chart.md#drop-the-per-pod-services" >&2
+esac
 
 # A rollout may not wait for a server that is already down.
 if $checks_readiness && ! $is_dry_run; then

@@ -70,12 +70,18 @@ fn script_keeps_the_recorded_flags_until_an_argument_changes_them() {
 
     let changed = "--image=b:2 --pod-services=true --token-secret=own:id --fast-failover=true";
     let arguments = "--image b:2 --token-secret own:id --fast-failover";
+    assert_eq!(release.try_upgrade(arguments).code, 78);
+    servers.kubectl("create secret generic own --from-literal=id=x");
+    assert_eq!(release.try_upgrade("--token-secret=own").code, 78);
     assert_eq!(release.upgrade(arguments), changed);
     assert_eq!(release.upgrade("--set update=later"), changed);
     assert_eq!(
         release.upgrade("--fast-failover=false --pod-services=false --token-secret="),
         "--image=b:2 --pod-services=false"
     );
+    // Helm has kept the Services.
+    let stderr = release.try_upgrade("--dry-run").stderr;
+    assert!(stderr.contains("#drop-the-per-pod-services"), "{stderr}");
 }
 
 #[test]
@@ -86,6 +92,7 @@ fn script_stops_without_a_record_and_prints_the_earlier_flags() {
     }
     assert_eq!(release.revisions(), 1);
 
+    (release.servers).kubectl("create secret generic own --from-literal=id=x");
     // The manifest of an `inject` that did not record its flags yet.
     let flags = "--image=a:1 --pod-services=true --token-secret=own:id --fast-failover=true";
     release.sh(&format!(
@@ -107,6 +114,30 @@ fn script_stops_without_a_record_and_prints_the_earlier_flags() {
     let outcome = release.try_upgrade("");
     assert_eq!(outcome.code, 78);
     assert!(outcome.stderr.contains(flags), "{}", outcome.stderr);
+    assert_eq!(release.upgrade("--image=a:1 --pod-services=true"), flags);
+}
+
+#[test]
+fn script_does_not_guess_after_a_failed_upgrade() {
+    let release = Release::without_pods("consul");
+    let flags = "--image=a:1 --pod-services=true";
+    release.upgrade(flags);
+    // The size of the volumes is immutable.
+    assert_eq!(release.try_upgrade("--set server.storage=2Gi").code, 1);
+    assert_eq!(release.upgrade(""), flags);
+
+    let failing = "--image=typo:1 --set server.storage=2Gi";
+    assert_eq!(release.try_upgrade(failing).code, 1);
+    assert_eq!(release.try_upgrade("").code, 78);
+    assert_eq!(release.upgrade("--image=a:1"), flags);
+
+    release.sh(&format!(
+        "cp -r {CHART} newer && sed -i s/1.0.0/1.1.0/ newer/Chart.yaml"
+    ));
+    let failing = "--chart=./newer --version=1.1.0 --set server.storage=2Gi";
+    assert_eq!(release.try_upgrade(failing).code, 1);
+    assert_eq!(release.try_upgrade("").code, 78);
+    assert_eq!(release.upgrade("--version=1.0.0"), flags);
 }
 
 #[test]
@@ -152,6 +183,9 @@ fn script_warns_about_the_new_manifest_and_changes_nothing_if_it_stops() {
         let outcome = release.try_upgrade(arguments);
         assert_eq!(outcome.code, code, "{arguments}: {}", outcome.stderr);
     }
+    release.sh("mkdir old && ln -s $(type -P true) old/convene");
+    let with_old_cli = format!("PATH=$PWD/old:$PATH {SCRIPT} --skip-ready-check");
+    assert_eq!(release.run(&with_old_cli).code, 64);
     // No server is Ready.
     assert_eq!(release.run(SCRIPT).code, 75);
     assert_eq!(release.revisions(), 2);
