@@ -44,10 +44,12 @@ kube() {
   kubectl --context="${HELM_KUBECONTEXT-}" --namespace="${HELM_NAMESPACE-}" "$@"
 }
 
-# query MANIFEST TEMPLATE: evaluates a Go template on the servers' StatefulSet.
+# query MANIFEST TEMPLATE: evaluates a Go template on the servers' StatefulSet. A parent chart may
+# have others.
 query() {
+  is_servers='and (eq .kind "StatefulSet") (eq (print .metadata.labels.chart) "consul-helm")'
   printf '%s\n' "$1" | kube patch --local --filename=- --type=merge --patch='{}' \
-    --output=go-template="{{if eq .kind \"StatefulSet\"}}$2{{end}}"
+    --output=go-template="{{if $is_servers}}$2{{end}}"
 }
 
 # recorded_flags MANIFEST

@@ -7,8 +7,20 @@ use support::command::variable;
 use support::whole_state::Acls;
 
 const RECORD: &str = "convene.dev/inject-flags";
+/// What a parent chart might add to the release.
+const OTHER_STATEFUL_SET: &str = "
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: database}
+spec:
+  replicas: 0
+  selector: {matchLabels: {app: database}}
+  template:
+    metadata: {labels: {app: database}}
+    spec: {containers: [{name: database, image: database}]}
+";
 
-/// How a run of the script ended.
+/// The result of one run of the script.
 struct Outcome {
     code: i32,
     stderr: String,
@@ -144,6 +156,8 @@ fn script_does_not_guess_after_a_failed_upgrade() {
 fn script_passes_values_and_the_namespace_on() {
     let release = Release::without_pods("other");
     let namespace = &release.servers.namespace;
+    let neighbor = format!("{CHART}/templates/neighbor.yaml");
+    release.servers.write_file(&neighbor, OTHER_STATEFUL_SET);
     release.sh("kubectl config set-context --current --namespace=default");
     let common = format!("--release other -n {namespace}");
     release.upgrade(&format!("{common} --image=a:1 --pod-services=false"));
