@@ -70,8 +70,8 @@ impl Addresses {
     /// Adapts a command of the guide, as its reader would.
     fn apply_to(self, script: &str) -> String {
         match self {
-            Self::Services => script.to_owned(),
-            Self::PodIps => script.replace("--pod-services=true", "--pod-services=false"),
+            Self::Services => script.replace("--pod-services=false", "--pod-services=true"),
+            Self::PodIps => script.to_owned(),
         }
     }
 }
@@ -287,7 +287,7 @@ fn snapshot_and_tokens_restore_a_reinstalled_release() {
     new.sh_with_token(&step("kubectl replace"));
     new.servers.use_token(TOKEN);
     new.servers.take_raft_snapshots();
-    new.change(3, &step("upgrade.sh"));
+    new.change(3, &Addresses::Services.apply_to(&step("upgrade.sh")));
     let management_token = new.servers.secret("consul-bootstrap-acl-token", "token");
     assert_eq!(management_token.as_deref(), Some(TOKEN));
     new.servers.assert_no_findings(TOKEN);

@@ -279,16 +279,13 @@ fn add_post_renderer_advice(view: &View, is_federated: bool) -> Advice {
     let addresses = if is_federated {
         "They must stay at Pod IPs, because the other datacenters cannot reach a ClusterIP"
     } else {
-        "If agents, dataplanes or peers outside this Kubernetes cluster connect to them, pass \
-         --pod-services=false instead, because those cannot reach a ClusterIP"
+        "Pass --pod-services=true for faster rollouts, but only if no agent, dataplane or peer \
+         outside this Kubernetes cluster connects to them, since those cannot reach a ClusterIP"
     };
     let token = token_flag(view);
     // A throttled server with a per-Pod Service can fail requests after a restart.
     let cpu = cpu_limit(view).map_or("", |_| " --set server.resources.limits.cpu=1");
-    let flags = format!(
-        " --image={EXAMPLE_IMAGE} --pod-services={}{token}{cpu}",
-        !is_federated
-    );
+    let flags = format!(" --image={EXAMPLE_IMAGE} --pod-services=false{token}{cpu}");
     advice![
         format!(
             "run the servers with convene, as the post-renderer of the Helm release. {addresses}: \

@@ -323,15 +323,16 @@ fn helm_fix_mentions_the_post_renderer_only_for_injected_servers() {
 }
 
 #[test]
-fn hashicorps_chart_is_advised_to_get_services_unless_it_is_federated() {
-    for (datacenter_count, pod_services) in [(1, true), (2, false)] {
+fn hashicorps_chart_is_offered_the_services_unless_it_is_federated() {
+    for (datacenter_count, is_offered) in [(1, true), (2, false)] {
         let mut view = hashicorp_chart_cluster();
         view.kubectl.context = Some("prod".to_owned());
         agents(&mut view).for_each(|agent| agent.datacenter_count = Some(datacenter_count));
         let fix = examine(&view).inject_advice.unwrap().to_string();
         let command = fix.lines().find(|line| line.contains("upgrade.sh"));
         let words = Vec::from_iter(command.unwrap().split(' '));
-        let choice = &format!("--pod-services={pod_services}");
+        assert_eq!(fix.contains("--pod-services=true"), is_offered, "{fix}");
+        let choice = "--pod-services=false";
         let cpu = "server.resources.limits.cpu=1";
         for flag in ["--context=prod", "--release=hashi", choice, cpu] {
             assert!(words.contains(&flag), "{fix}");
