@@ -139,7 +139,8 @@ impl Release {
         self.servers.wait_for_cluster(3);
     }
 
-    fn try_sh(&self, script: &str) -> Result<String, String> {
+    #[track_caller]
+    fn sh(&self, script: &str) -> String {
         let home = self.servers.directory.path().join("helm");
         let home = home.to_str().unwrap();
         let variables = [
@@ -147,12 +148,8 @@ impl Release {
             ("HELM_PLUGINS", &format!("{home}/plugins")),
         ];
         let script = script.replace("CHART-VERSION", CHART_VERSION);
-        self.servers.run_script(&script, &variables)
-    }
-
-    #[track_caller]
-    fn sh(&self, script: &str) -> String {
-        self.try_sh(script)
+        self.servers
+            .run_script(&script, &variables)
             .unwrap_or_else(|error| panic!("{error}"))
     }
 

@@ -5,6 +5,7 @@ use crate::typed::typed;
 use convene_pod::Agent;
 use convene_pod::discovery::cluster_ips;
 use convene_pod::scripts::mentions;
+use k8s_openapi::api::core::v1::EnvVar;
 use serde_json::Value;
 use std::net::IpAddr;
 
@@ -28,14 +29,19 @@ pub fn fixed_address(agent: &Agent) -> Option<FixedAddress> {
 
 /// Whether the advertised address comes from a variable with the IP of the Pod's node.
 pub fn advertises_node_ip(agent: &Agent) -> bool {
-    let variables = agent.container.env.iter().flatten().filter(|variable| {
-        let source = variable.value_from.as_ref();
-        let field = source.and_then(|source| source.field_ref.as_ref());
-        field.is_some_and(|field| field.field_path.starts_with("status.hostIP"))
-    });
-    let names = variables.map(|variable| variable.name.clone()).collect();
+    let names = (agent.container.env.iter().flatten())
+        .filter(|variable| is_from_field(variable, "status.hostIP"))
+        .map(|variable| variable.name.clone())
+        .collect();
     let address = agent.config.text("advertise_addr");
     address.is_some_and(|text| mentions(text, &names))
+}
+
+/// Whether a variable comes from a field of the Pod. `status.podIP` also matches `status.podIPs`.
+pub(super) fn is_from_field(variable: &EnvVar, path: &str) -> bool {
+    let source = variable.value_from.as_ref();
+    let field = source.and_then(|source| source.field_ref.as_ref());
+    field.is_some_and(|field| field.field_path.starts_with(path))
 }
 
 /// Returns the Service in the manifest that selects the servers and has their advertised address.

@@ -4,6 +4,7 @@
 //! It takes one statement that uses both Consul's response and the Pod's IP, directly or through
 //! variables and functions. So neither a wait for any leader nor a comparison by name counts.
 
+use super::address::is_from_field;
 use convene_pod::scripts::{is_name_character, mentions};
 use convene_pod::shell::active_text;
 use convene_pod::{Agent, Form};
@@ -39,9 +40,7 @@ fn compares(container: &Container, scripts: &[&str]) -> bool {
         pod_ip: BTreeSet::from([POD_IP.to_owned()]),
     };
     for variable in container.env.iter().flatten() {
-        let source = variable.value_from.as_ref();
-        let field = source.and_then(|source| source.field_ref.as_ref());
-        if field.is_some_and(|field| field.field_path.starts_with("status.podIP"))
+        if is_from_field(variable, "status.podIP")
             || names.uses_pod_ip(variable.value.as_deref().unwrap_or_default())
         {
             names.pod_ip.insert(variable.name.clone());
